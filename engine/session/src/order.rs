@@ -88,6 +88,11 @@ impl Place<'_> {
         action(lock(&self.order.0).entry(self.number).or_default())
     }
 
+    /// Whether all earlier calls have returned.
+    pub(crate) fn is_first(&self) -> bool {
+        lock(&self.order.0).range(..self.number).next().is_none()
+    }
+
     /// Records that an earlier attempt of the call may have committed.
     pub(crate) fn mark_retry(&self) {
         self.with_entry(|entry| entry.is_retry = true);

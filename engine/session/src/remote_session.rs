@@ -15,6 +15,7 @@ use ringlite_syntax::statement_text::may_commit;
 use crate::failure::{Attempted, Failure};
 use crate::linked_client::LeaderFinder;
 use crate::lock;
+use crate::order::Destination;
 use crate::released::PooledSession;
 use crate::remote_call::RemoteCall;
 use crate::scope::{Scope, is_read, sql_of};
@@ -98,9 +99,13 @@ impl RemoteSession {
     }
 
     /// Chooses the session for the next request. The result changes with that session.
-    pub(crate) fn destination(&self) -> u64 {
+    pub(crate) fn destination(&self) -> Destination {
         drop(self.target(false));
-        self.generation.load(Ordering::Relaxed)
+        self.last_chosen()
+    }
+
+    fn last_chosen(&self) -> Destination {
+        Destination::Remote(self.generation.load(Ordering::Relaxed))
     }
 
     /// The session of the open transaction, or else one on the current leader.
@@ -170,12 +175,19 @@ impl RemoteSession {
         Err(error.map_or(Failure::NotExecuted, Failure::OpenFailed))
     }
 
-    /// Sends the request when it is first polled. `None`: it has reached no session.
-    pub(crate) async fn run(&self, call: RemoteCall<'_>, mode: Mode) -> Attempted<Option<Reply>> {
+    /// Sends the request when it is first polled. `None`: it has reached no session, as when
+    /// another has replaced `only_to`.
+    pub(crate) async fn run(
+        &self,
+        only_to: Option<Destination>,
+        call: RemoteCall<'_>,
+        mode: Mode,
+    ) -> Attempted<Option<Reply>> {
         if self.scope.options.is_transaction && !self.in_transaction() {
             return Err(Failure::Final(self.upstream.not_leader()));
         }
         let session = match self.target(false) {
+            Ok(_) if only_to.is_some_and(|only| only != self.last_chosen()) => return Ok(None),
             Ok(Target::Linked(session)) => session,
             Ok(Target::Pooled(pooled)) => return Box::pin(pooled.run(call, mode)).await.map(Some),
             Err(Failure::NotExecuted) => return Ok(None),

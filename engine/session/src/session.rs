@@ -42,7 +42,7 @@ pub struct Session {
     pub(crate) writers: Arc<WriteQueue>,
     /// Keeps requests of other threads from coming between a local open and its setup.
     opening: RwLock<()>,
-    /// Counts the local sessions that were found to have ended.
+    /// Counts the requests to open a local session. It changes only under `opening`.
     opens: AtomicU64,
     order: CallOrder,
     dropped_calls: DroppedCalls,
@@ -293,7 +293,8 @@ impl Session {
             let is_lookup =
                 step == Step::Local && route.is_in_doubt() && !self.local.in_transaction();
             // To the retry of a committed write, the shard reports a missing session as unknown.
-            let opened = match is_lookup {
+            // Only the first call opens it, because the others cannot follow it past an open.
+            let opened = match is_lookup && place.is_none_or(Place::is_first) {
                 true => self.open_locally(false).await.map_err(Failure::of_open),
                 false => Ok(()),
             };
@@ -304,7 +305,7 @@ impl Session {
                     Err(Failure::Final(self.shard().leadership().not_leader()))
                 }
                 (Err(failure), _) => Err(failure),
-                (Ok(()), None) => self.attempt(step, work, route, mode).await,
+                (Ok(()), None) => self.attempt(step, None, work, route, mode).await,
                 (Ok(()), Some(place)) => {
                     self.attempt_in_order(place, step, work, route, mode).await
                 }
@@ -330,8 +331,8 @@ impl Session {
         mode: Mode,
     ) -> Attempted<Reply> {
         let destination = match step {
-            Step::Local => Destination::Local(self.opens.load(Ordering::Relaxed)),
-            _ => Destination::Remote(self.remote.destination()),
+            Step::Local => self.local_destination(),
+            _ => self.remote.destination(),
         };
         if route.is_in_doubt() {
             place.mark_retry();
@@ -356,7 +357,7 @@ impl Session {
             route.restart();
             return Err(Failure::NotExecuted);
         }
-        let mut attempt = pin!(self.attempt(step, work, route, mode));
+        let mut attempt = pin!(self.attempt(step, Some(destination), work, route, mode));
         // The first poll sends the request.
         if let Some(attempted) = poll_once(&mut attempt).await {
             return attempted;
@@ -369,9 +370,11 @@ impl Session {
         attempted
     }
 
+    /// With `only_to`, the request is not sent if another session has replaced that one.
     async fn attempt(
         &self,
         step: Step,
+        only_to: Option<Destination>,
         work: &Work,
         route: &mut Route,
         mode: Mode,
@@ -382,8 +385,8 @@ impl Session {
             false => self.commits.load(Ordering::Relaxed),
         };
         let attempted = match step {
-            Step::Local => self.attempt_locally(work, route, mode).await,
-            _ => self.attempt_remotely(work, route, mode).await,
+            Step::Local => self.attempt_locally(only_to, work, route, mode).await,
+            _ => self.attempt_remotely(only_to, work, route, mode).await,
         };
         let is_followed_by_commit = self.commits.load(Ordering::Relaxed) != earlier_commits;
         let attempted = match attempted {
@@ -451,9 +454,14 @@ impl Session {
         }
     }
 
+    fn local_destination(&self) -> Destination {
+        Destination::Local(self.opens.load(Ordering::Relaxed))
+    }
+
     async fn open_locally(&self, create: bool) -> Result<()> {
         let (opened, setup): (_, Vec<PendingReply>) = {
             let _exclusive = self.opening.write().unwrap_or_else(PoisonError::into_inner);
+            self.opens.fetch_add(1, Ordering::Relaxed);
             let opened = self.local.open(self.database(), create);
             let run = |sql: &String| {
                 self.local
@@ -476,15 +484,18 @@ impl Session {
     /// `None`: the request has reached no session.
     pub(crate) async fn attempt_locally(
         &self,
+        only_to: Option<Destination>,
         work: &Work,
         route: &mut Route,
         mode: Mode,
     ) -> Attempted<Option<Reply>> {
         let is_transaction = self.scope.options.is_transaction;
         let in_transaction = is_transaction || self.local.in_transaction();
-        let opens = self.opens.load(Ordering::Relaxed);
         let tag = route.tag(self.shard());
-        match self.send_locally(work.clone(), tag, mode).await {
+        let Some(reply) = self.send_locally(only_to, work.clone(), tag, mode).await else {
+            return Ok(None);
+        };
+        match reply {
             // Elsewhere, the rest of the transaction would autocommit.
             Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
                 if (self.local.notes.in_transaction).swap(false, Ordering::Relaxed)
@@ -494,7 +505,6 @@ impl Session {
             }
             // The session is new, or this node has lost and regained leadership.
             Err(Error::NoDatabaseOpened) => {
-                self.opens.fetch_max(opens + 1, Ordering::Relaxed);
                 self.open_locally(false).await.map_err(Failure::of_open)?;
                 route.restart();
                 Ok(None)
@@ -507,16 +517,26 @@ impl Session {
         }
     }
 
-    async fn send_locally(&self, work: Work, tag: Option<WriteTag>, mode: Mode) -> Result<Reply> {
+    /// `None`: it was not sent, because another session may have replaced `only_to`.
+    async fn send_locally(
+        &self,
+        only_to: Option<Destination>,
+        work: Work,
+        tag: Option<WriteTag>,
+        mode: Mode,
+    ) -> Option<Result<Reply>> {
         let id = self.local.new_request_id();
-        let guard = AbandonGuard::new(self, id, &work, mode);
-        let reply = {
+        let (guard, reply) = {
             let _shared = self.opening.read().unwrap_or_else(PoisonError::into_inner);
-            self.local.send_tracked(id, sql_request(work, tag))
+            if only_to.is_some_and(|only| only != self.local_destination()) {
+                return None;
+            }
+            let guard = AbandonGuard::new(self, id, &work, mode);
+            (guard, self.local.send_tracked(id, sql_request(work, tag)))
         };
         let reply = reply.wait().await;
         guard.disarm();
-        reply
+        Some(reply)
     }
 
     /// Records the PRAGMAs that a local request has changed.
@@ -529,8 +549,9 @@ impl Session {
             Err(Error::NotLeader { .. } | Error::Stopped | Error::DatabaseGone { .. }) => {}
             Err(_) => {
                 if let Some(probe) = settings.note_failure(sql)
-                    && let Ok(Reply::Rows(batch)) =
-                        (self.send_locally(Work::query(&probe.sql, Vec::new()), None, mode)).await
+                    && let query = Work::query(&probe.sql, Vec::new())
+                    && let Some(Ok(Reply::Rows(batch))) =
+                        self.send_locally(None, query, None, mode).await
                 {
                     settings.note_probed(&probe, &batch.rows);
                 }
@@ -541,6 +562,7 @@ impl Session {
     /// `None`: the request has reached no session.
     pub(crate) async fn attempt_remotely(
         &self,
+        only_to: Option<Destination>,
         work: &Work,
         route: &mut Route,
         mode: Mode,
@@ -551,7 +573,7 @@ impl Session {
             tag: route.tag(self.shard()),
             needs_tag: route.is_in_doubt(),
         };
-        self.remote.run(call, mode).await
+        self.remote.run(only_to, call, mode).await
     }
 }
 

@@ -182,11 +182,11 @@ impl Transaction {
     async fn attempt(&self, work: Work, route: &mut Route, mode: Mode) -> Attempted<Reply> {
         let session = &self.session;
         let attempted = if session.remote.in_transaction() {
-            session.attempt_remotely(&work, route, mode).await
+            session.attempt_remotely(None, &work, route, mode).await
         } else if let Some(attempted) = self.attempt_on_this_thread(&work, route, mode) {
             attempted.map(Some)
         } else {
-            session.attempt_locally(&work, route, mode).await
+            session.attempt_locally(None, &work, route, mode).await
         };
         match attempted {
             Ok(Some(reply)) => Ok(reply),

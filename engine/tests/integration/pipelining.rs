@@ -90,7 +90,7 @@ fn their_order_survives_leader_changes() {
             }
         });
     }
-    assert!(rows(&database).into_iter().eq(0..next));
+    assert_eq!(rows(&database), Vec::from_iter(0..next));
 }
 
 #[test]

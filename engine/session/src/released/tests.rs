@@ -22,7 +22,8 @@ use ringlite_replica::{Error, NodeAddress, Result};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
 
-use crate::route::{LEADER_TIMEOUT, Route, WriteId};
+use crate::order::Destination;
+use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
 use crate::scope::Scope;
 use crate::session::Session;
 use crate::shard_client::ShardClient;
@@ -537,4 +538,24 @@ fn statements_of_a_transaction_are_not_sent_after_its_connection_is_lost() {
         assert!(matches!(block_on(next), Err(Error::NotLeader { .. })));
         drop(in_flight);
     }
+}
+
+/// It would overtake the earlier calls, which have yet to be sent again.
+#[test]
+fn a_call_is_not_sent_to_a_session_that_has_replaced_its_destination() {
+    let listener = listen();
+    let (forwarded, mut leader) = ForwardedSession::opened(&listener);
+    let (session, work) = (&forwarded.session, Work::query("SELECT 1", Vec::new()));
+    let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
+
+    let other = Some(Destination::Remote(u64::MAX));
+    let attempt = session.attempt_remotely(other, &work, &mut route, Mode::Async);
+    assert!(matches!(block_on(poll_once(attempt)), Some(Ok(None))));
+    assert!(leader.is_silent());
+
+    let before_open = Some(Destination::Local(0));
+    let open = session.open_at(Step::Local, false, Mode::Async);
+    drop(block_on(poll_once(open)));
+    let attempt = session.attempt_locally(before_open, &work, &mut route, Mode::Async);
+    assert!(matches!(block_on(poll_once(attempt)), Some(Ok(None))));
 }

@@ -16,7 +16,8 @@ use super::{Nodes, http_client};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node sends something every 5 s. Before its response it may wait 10 s for a leader.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A node makes a copy before it responds.
+/// A node makes a copy before it responds. The limit applies to the whole connection, so the
+/// changes after the copy are read on a new one.
 const COPY_SILENCE_MAX: Duration = Duration::from_secs(600);
 /// For the first connection. Later ones are retried without end.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,6 +50,8 @@ pub(crate) struct WatchArgs {
 enum Ended {
     /// Enough was printed, or nobody reads it any more.
     Done,
+    /// The copy is complete.
+    Copied,
     Lost(String),
     Failed(String),
 }
@@ -85,10 +88,13 @@ pub(crate) fn run(args: &WatchArgs, tls: Option<TlsFiles>) -> Result<(), Box<dyn
     let (addresses, started) = (args.nodes.addresses(), Instant::now());
     for (attempt, address) in addresses.iter().cycle().enumerate() {
         let lines_before = watcher.lines;
-        let reason = match watcher.follow(address) {
-            Ended::Done => return Ok(()),
-            Ended::Failed(reason) => return Err(reason.into()),
-            Ended::Lost(reason) => format!("{address}: {reason}"),
+        let reason = loop {
+            match watcher.follow(address) {
+                Ended::Done => return Ok(()),
+                Ended::Copied => {}
+                Ended::Failed(reason) => return Err(reason.into()),
+                Ended::Lost(reason) => break format!("{address}: {reason}"),
+            }
         };
         if watcher.cursor.is_none() && watcher.lines > 0 {
             return Err(
@@ -150,7 +156,11 @@ impl Watcher<'_> {
     }
 
     fn print(&mut self, mut events: impl BufRead) -> io::Result<Ended> {
+        let is_copy = self.cursor.is_none() && self.args.from == "copy";
         while self.args.count.is_none_or(|count| self.lines < count) {
+            if is_copy && self.cursor.is_some() {
+                return Ok(Ended::Copied);
+            }
             let Some(event) = Event::read(&mut events)? else {
                 return Ok(Ended::Lost("the node has closed the stream".into()));
             };

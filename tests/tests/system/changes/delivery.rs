@@ -1,4 +1,5 @@
-//! Streams to browsers, of very large rows, and to users who lose their permission.
+//! Streams to browsers, of very large rows, from a frozen node, and to users who lose their
+//! permission.
 
 use ringlite::shard_of;
 use rustix::process::Signal;
@@ -55,6 +56,30 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
     }
 }
 
+/// The connection stays open, so only the node's silence shows that it has failed.
+#[test]
+fn the_command_leaves_a_frozen_node_after_a_copy() {
+    let (_directory, nodes) = start(3, &[]);
+    write(&nodes, CAPTURED_TABLE);
+    let followers = nodes.addresses()[1..].join(",");
+    let mut command = Command::new(PROGRAM);
+    command.args(["watch", &followers, "--from", "copy"]);
+    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let (sender, batches) = flume::unbounded();
+    std::thread::spawn(move || lines.try_for_each(|line| sender.send(line.unwrap())));
+
+    let copy = batches.recv_timeout(TIMEOUT);
+    nodes.signal(1, Signal::STOP);
+    write(&nodes, "INSERT INTO t VALUES (1, 'later')");
+    let next = batches.recv_timeout(TIMEOUT);
+    nodes.signal(1, Signal::CONT);
+    drop((child.kill(), child.wait()));
+    assert!(copy.unwrap().contains("CREATE TABLE"));
+    assert!(next.unwrap().contains("later"));
+}
+
 /// JSON needs six bytes for a NUL. Up to 16 MiB, all consumers fit the memory budget at once.
 #[test]
 fn a_large_row_is_streamed_without_its_json_in_memory() {
@@ -84,6 +109,12 @@ fn a_large_row_is_streamed_without_its_json_in_memory() {
     }
 }
 
+fn password_file(directory: &TempDir, password: &str) -> String {
+    let file = directory.path().join(password);
+    std::fs::write(&file, password).unwrap();
+    file.display().to_string()
+}
+
 /// The follower is paused, so that its shards race when it continues.
 #[test]
 fn a_stream_in_another_shard_than_the_users_follows_their_changes() {
@@ -110,11 +141,7 @@ fn a_stream_in_another_shard_than_the_users_follows_their_changes() {
         process::run(&mut command, b"", TIMEOUT).succeeded()
     };
     let sql = |sql| as_root(&["shell", leader, "--db", database, sql]);
-    let [first, second] = ["first", "second"].map(|password| {
-        let file = directory.path().join(password);
-        std::fs::write(&file, password).unwrap();
-        file.display().to_string()
-    });
+    let [first, second] = ["first", "second"].map(|it| password_file(&directory, it));
     as_root(&["user", "add", leader, "root"]);
     sql(CAPTURED_TABLE);
     for change in [
@@ -147,6 +174,9 @@ fn a_stream_in_another_shard_than_the_users_follows_their_changes() {
                 None => Err(format!("{:?}", child.wait())),
             }
         });
+        // This arrives on the connection that the command opens after the copy.
+        sql("INSERT INTO t (a) VALUES ('public')");
+        assert!(lines.next().unwrap().unwrap().contains("public"));
         nodes.signal(2, Signal::STOP);
         as_root(&[&["user"], change].concat());
         sql("INSERT INTO t (a) VALUES ('secret')");

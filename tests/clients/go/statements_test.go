@@ -121,22 +121,22 @@ func TestAPreparedStatementSeesANewSchema(t *testing.T) {
 // Programs with a cache of statements prepare each text once, and close none.
 func TestAConnectionHoldsThousandsOfPreparedStatements(t *testing.T) {
 	db := database(t)
-	ctx := patient(t)
-	connection, err := db.Conn(ctx)
+	connection, err := db.Conn(patient(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer connection.Close()
 	const count = 2500
 	for i := 0; i < count; i++ {
-		prepared, err := connection.PrepareContext(ctx, fmt.Sprintf("SELECT %d + ?", i))
+		prepared, err := connection.PrepareContext(patient(t), fmt.Sprintf("SELECT %d + ?", i))
 		if err != nil {
 			t.Fatalf("statement %d: %v", i, err)
 		}
 		if i%1000 == 0 {
 			defer func(i int) {
 				var sum int
-				if err := prepared.QueryRowContext(ctx, 1).Scan(&sum); err != nil || sum != i+1 {
+				err := prepared.QueryRowContext(patient(t), 1).Scan(&sum)
+				if err != nil || sum != i+1 {
 					t.Errorf("statement %d gives %d, %v", i, sum, err)
 				}
 			}(i)

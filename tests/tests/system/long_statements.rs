@@ -253,7 +253,8 @@ fn an_interrupt_ends_the_wait_for_the_write_lock() {
 fn an_interrupt_that_comes_too_late_hides_no_answer() {
     const ATTEMPTS: usize = 20;
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut cluster = start(directory.path(), &[]);
+    // The leader must outlast the longest pause without its followers.
+    let mut cluster = start(directory.path(), &["--election-timeout", "5s"]);
     // Both are long enough to leave the core: only then the connection is listened to meanwhile.
     // The rows of the second one are more than a batch.
     let counts = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 40000)";
@@ -262,7 +263,7 @@ fn an_interrupt_that_comes_too_late_hides_no_answer() {
             let a = format!("{attempt}.{}", what.len());
             let insert = format!("{counts} INSERT INTO t SELECT {a} + {what} FROM n RETURNING a");
             // A busy machine takes longer to get so far.
-            let pause = Duration::from_millis(100) * (1 + attempt as u32 / 4);
+            let pause = Duration::from_millis(200) * attempt as u32;
             let is_told = is_told_in_spite_of_an_interrupt(&mut cluster, insert, pause);
             let mut client = scene::open(&mut cluster, SLOW);
             let written = format!("SELECT count(*) FROM t WHERE a = {a}");

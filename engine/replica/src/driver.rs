@@ -295,7 +295,9 @@ impl Driver {
         requests.any(|input| match input {
             Input::Request { id, .. } if self.replica.is_confirmed_by_sender(*id) => false,
             Input::Request { id, request, .. } => match request {
-                Request::Sql(work) | Request::Write { work, .. } => match work {
+                Request::Sql(work)
+                | Request::Write { work, .. }
+                | Request::InTransaction { work, .. } => match work {
                     Work::Query { .. } => !self.replica.is_confirmed(id.session),
                     Work::Batch(batch) => {
                         batch.usage == BatchUse::Query && !self.replica.is_confirmed(id.session)

@@ -278,6 +278,14 @@ impl Error {
         }
     }
 
+    /// The request was issued in a transaction that another statement's failure has rolled back.
+    pub fn rolled_back_earlier() -> Self {
+        Self::misuse(
+            rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
+            "the transaction was rolled back when an earlier statement failed; run it again",
+        )
+    }
+
     /// The request timed out waiting for the write lock.
     pub fn write_lock_held() -> Self {
         Self::busy(BusyReason::WriteLock)

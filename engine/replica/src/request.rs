@@ -124,6 +124,14 @@ pub enum Request {
         /// The write's id, and which attempt this is.
         tag: WriteTag,
     },
+    /// [`Request::Sql`] or [`Request::Write`], which the caller has issued in a transaction. It is
+    /// rejected if that has ended without the caller's COMMIT or ROLLBACK.
+    InTransaction {
+        /// The statements.
+        work: Work,
+        /// The write's id, in case they commit.
+        tag: Option<WriteTag>,
+    },
     /// Waits until this node's committed view has every write that was acknowledged before the
     /// request. Any member accepts it, without a session. "Not leader" means that the read should
     /// be forwarded.
@@ -135,6 +143,18 @@ pub enum Request {
     Admin(Admin),
     /// A request about the members of the cluster.
     Members(MemberRequest),
+}
+
+impl Request {
+    /// The request that runs `work`: at most once if it has a tag, and only in the session's
+    /// transaction if `in_transaction`.
+    pub fn run(work: Work, tag: Option<WriteTag>, in_transaction: bool) -> Self {
+        match tag {
+            _ if in_transaction && work.is_awaited() => Self::InTransaction { work, tag },
+            Some(tag) => Self::Write { work, tag },
+            None => Self::Sql(work),
+        }
+    }
 }
 
 /// A membership request to the leader. If it needs several changes, they are made in sequence, and

@@ -16,9 +16,7 @@ use ringlite_replica::{
 use rusqlite::ffi;
 
 use super::RunLimits;
-use super::session::{
-    ExpectedParameters, Running, SqlSession, Stop, rolled_back, too_many_parameters,
-};
+use super::session::{ExpectedParameters, Running, SqlSession, Stop, too_many_parameters};
 use super::settings::Settings;
 
 /// A session that moves between threads as a whole.
@@ -146,7 +144,7 @@ impl Direct {
         let mut state = self.lock();
         let session = state.session()?;
         if !session.in_transaction() {
-            return Err(rolled_back());
+            return Err(Error::rolled_back_earlier());
         }
         match run(session, &self.limits) {
             Ok(ran) => Ok((ran, state)),

@@ -319,14 +319,6 @@ fn empty_statement() -> Error {
     Error::misuse(ffi::SQLITE_ERROR, "empty statement")
 }
 
-/// The error for a transaction that an earlier statement has ended.
-pub(super) fn rolled_back() -> Error {
-    Error::misuse(
-        ffi::SQLITE_ABORT_ROLLBACK,
-        "the transaction was rolled back when an earlier statement failed; run it again",
-    )
-}
-
 pub(super) fn too_many_parameters(takes: usize, given: usize) -> Error {
     Error::Misuse {
         what: format!("the statement takes {takes} parameters, and {given} were given"),

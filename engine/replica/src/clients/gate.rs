@@ -45,6 +45,8 @@ struct Held {
     /// The request that began the transaction which holds the reply's snapshot. Once this reply is
     /// released, later statements of that transaction need no confirmation of their own.
     confirms: Option<RequestId>,
+    /// The session's transaction when the reply was made.
+    transaction: TransactionState,
 }
 
 /// The result of a run, as it reaches the gate.
@@ -165,8 +167,10 @@ impl Clients {
             Until::AllOfTheLog => (context.raft.last(), true),
             Until::Committed(index) => (index, false),
         };
+        let mut transaction = TransactionState::None;
         if let Some(session) = self.sessions.get_mut(&request.session) {
             session.held += 1;
+            transaction = session.transaction_after(request);
             if session.unpark(request) {
                 self.freed.push_back(request.session);
             }
@@ -175,6 +179,7 @@ impl Clients {
             request,
             reply,
             confirms: None,
+            transaction,
         };
         self.hold(context, held, index, needs_confirmation);
     }
@@ -218,6 +223,7 @@ impl Clients {
                 request,
                 reply,
                 confirms: session.snapshot_begun_by(),
+                transaction: session.transaction_after(request),
             },
             positions,
             ahead,
@@ -464,11 +470,19 @@ impl Clients {
         self.gate.written.remove(&held.request);
         self.gate.confirmed_by_sender.remove(&held.request);
         self.retries.released(held.request);
-        let mut transaction = TransactionState::None;
-        if let Some(session) = self.sessions.get_mut(&held.request.session) {
+        let mut session = self.sessions.get_mut(&held.request.session);
+        if let Some(session) = &mut session {
             session.released(held.confirms, context.now);
-            transaction = session.transaction_after(held.request);
         }
+        let transaction = match session {
+            Some(session) if !session.phase.is_lost() || mutation!(SuccessReportsLoss) => {
+                session.transaction_after(held.request)
+            }
+            _ if matches!(held.reply, Err(Error::DatabaseGone { .. })) => TransactionState::None,
+            // A reply does not report a later loss, which its caller would overlook without an
+            // error. The next request gets that error.
+            _ => held.transaction,
+        };
         context.effects.push_back(Effect::Reply {
             request: held.request,
             reply: held.reply,

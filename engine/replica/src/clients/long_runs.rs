@@ -17,6 +17,7 @@
 use ringlite_vfs::WalPosition;
 
 use super::session::{LongRun, Session, Waiting};
+use super::transaction_end::Cause;
 use super::{Admission, Clients};
 use crate::context::Context;
 use crate::databases::{Catalogue, DatabaseState};
@@ -30,14 +31,6 @@ const FULL_GRACE_TICKS: u64 = 100;
 
 /// How long an application's transaction may idle during a leadership transfer, in ticks.
 const TRANSFER_IDLE_TICKS: u64 = 2;
-
-fn idled_too_long() -> Error {
-    Error::misuse(
-        rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-        "the transaction idled too long while it held the write lock, and was rolled back to \
-         unblock other writers; run it again",
-    )
-}
 
 impl Clients {
     /// Records that a run has moved to a worker.
@@ -86,15 +79,15 @@ impl Clients {
             let Some(session) = session.filter(|session| session.is_borrowed()) else {
                 continue;
             };
-            let (ticks, why) = if session.is_cancelled {
-                (0, Error::stopped_by_operator())
+            let (ticks, why) = if session.phase.is_cancelled() {
+                (0, Cause::Cancelled.error())
             } else if session.ending.is_begun() {
                 // The closure's caller has left. The stop may have come between two statements.
                 context.effects.push_back(Effect::StopRun {
                     session: id,
                     reason: StopReason::Interrupted,
                 });
-                (0, idled_too_long())
+                (0, Cause::Idle.error())
             } else if admission.is_transferring() {
                 (TRANSFER_IDLE_TICKS, context.not_leader())
             } else if session.transaction.is_none()
@@ -102,7 +95,7 @@ impl Clients {
             {
                 // If no transaction was open when the connection was borrowed, application threads
                 // wait for it among themselves, outside the write queue.
-                (context.config.write_idle_ticks, idled_too_long())
+                (context.config.write_idle_ticks, Cause::Idle.error())
             } else {
                 continue;
             };
@@ -193,48 +186,10 @@ impl Clients {
     /// Cancels a session's transaction for an operator. Returns false if it holds no write lock.
     pub(crate) fn stop_holder(&mut self, context: &mut Context, id: SessionId) -> bool {
         let is_holder = self.lock_holders().any(|holder| holder == id);
-        let Some(session) = self.sessions.get_mut(&id).filter(|_| is_holder) else {
-            return false;
-        };
-        session.is_cancelled = true;
-        self.stop_writers(context);
-        true
-    }
-
-    /// Starts the rollback of a session's cancelled transaction, which a held reply may have
-    /// postponed. Returns the error for a request that would otherwise run before that rollback.
-    pub(super) fn finish_cancellation(
-        &mut self,
-        context: &mut Context,
-        id: SessionId,
-    ) -> Option<Error> {
-        let session = self.sessions.get(&id).filter(|it| it.is_cancelled)?;
-        self.lock_holders().find(|holder| *holder == id)?;
-        // A request that was taken from the queue would lose its place by waiting again.
-        if session.waiting.is_empty() {
-            self.stop_writers(context);
+        if is_holder {
+            self.end_transaction(context, id, Cause::Cancelled);
         }
-        Some(Error::stopped_by_operator())
-    }
-
-    /// Stops the runs of cancelled sessions, and rolls back their transactions as soon as possible.
-    pub(super) fn stop_writers(&mut self, context: &mut Context) {
-        let holders: Vec<_> = self.queues.holders().collect();
-        for (_, id) in holders {
-            let session = self.sessions.get_mut(&id);
-            let Some(session) = session.filter(|session| session.is_cancelled) else {
-                continue;
-            };
-            if session.long_run().is_some() {
-                context.effects.push_back(Effect::StopRun {
-                    session: id,
-                    reason: StopReason::Operator,
-                });
-            } else if session.held == 0 && !session.is_running() {
-                session.ending.end_transaction(Error::stopped_by_operator());
-                self.run_internally(context, id, Work::Abort);
-            }
-        }
+        is_holder
     }
 
     /// Handles the return of a long run, whose session had these databases.
@@ -314,33 +269,11 @@ impl Clients {
             }
         }
         for (id, reason) in idle {
-            self.end_idle_snapshot(context, id, reason);
-        }
-    }
-
-    /// Rolls back the read transaction of a session that is not running.
-    fn end_idle_snapshot(&mut self, context: &mut Context, id: SessionId, reason: StopReason) {
-        let error = match reason {
-            StopReason::BlocksCheckpoint => Error::snapshot_blocks_checkpoint(),
-            _ => Error::snapshot_too_old(),
-        };
-        // A waiting write belongs to the transaction, so its reply reports the rollback.
-        let parked = self.queues.withdraw(id).into_iter();
-        let mut waiting = Vec::from_iter(parked.map(|parked| parked.request));
-        waiting.extend(
-            self.sessions
-                .get_mut(&id)
-                .into_iter()
-                .flat_map(Session::take_blocked),
-        );
-        if waiting.is_empty()
-            && let Some(session) = self.sessions.get_mut(&id)
-        {
-            session.ending.end_transaction(error.clone());
-        }
-        self.run_internally(context, id, Work::Abort);
-        for request in waiting {
-            self.reject(context, request, error.clone());
+            let cause = match reason {
+                StopReason::BlocksCheckpoint => Cause::BlocksCheckpoint,
+                _ => Cause::SnapshotTooOld,
+            };
+            self.end_transaction(context, id, cause);
         }
     }
 

@@ -15,6 +15,7 @@ mod select_text;
 mod serving;
 mod session;
 mod termination;
+mod transaction_end;
 mod write_queue;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -107,6 +108,10 @@ impl Clients {
         for (id, session) in sessions {
             let next = session.next_waiting();
             assert!(next.is_none(), "session {id} has a request that could run");
+            assert!(
+                !self.waits_for_own_lock(*id),
+                "session {id} has a request that waits for the session's own lock"
+            );
         }
         for (database, holder) in queues.holders() {
             let session = sessions.get(&holder);

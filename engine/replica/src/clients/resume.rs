@@ -68,6 +68,11 @@ impl Clients {
         if self.queues.is_empty() {
             return None;
         }
+        // It has reserved the lock, but its run had moved to a worker before it began to write.
+        let mut holders = self.lock_holders().filter(|_| !mutation!(WaitsForOwnLock));
+        if let Some(holder) = holders.find(|id| self.waits_for_own_lock(*id)) {
+            return self.queues.ticket_of(holder);
+        }
         let has_capacity = admission.has_capacity(context);
         // Partly committed requests must finish before leadership is transferred.
         if !has_capacity && !admission.is_transferring() {
@@ -76,6 +81,16 @@ impl Clients {
         self.queues.next(|parked| {
             let may_run = has_capacity || self.gate.has_written(parked.request);
             may_run && self.can_run(context, admission, parked)
+        })
+    }
+
+    /// Whether a session that is not running holds a write lock, and has a request in its queue.
+    pub(super) fn waits_for_own_lock(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).is_some_and(|session| {
+            let mut databases = session.databases.iter();
+            session.parked.is_some()
+                && !session.is_running()
+                && databases.all(|database| self.queues.holder(*database) == Some(id))
         })
     }
 

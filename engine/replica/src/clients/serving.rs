@@ -7,6 +7,7 @@ use super::retries::Retries;
 use super::select_text::SelectText;
 use super::session::{Ended, Session};
 use super::termination::withdraw_runs;
+use super::transaction_end::Cause;
 use super::write_queue::Parked;
 use super::{Admission, Clients};
 use crate::context::Context;
@@ -46,7 +47,6 @@ impl Clients {
         work: Work,
     ) {
         let now = context.now;
-        let cancelled = self.finish_cancellation(context, id.session);
         let Some(work) = self.wait_for_session(context, id, work) else {
             return;
         };
@@ -55,21 +55,17 @@ impl Clients {
             return;
         };
         session.last_active_tick = now;
-        let is_only_transaction = session.options.is_transaction;
         if work.is_awaited()
-            && let Some(error) = session.ending.take_error(is_only_transaction).or(cancelled)
+            && let Some(error) = session.rejection(false)
         {
             self.reject(context, id, error);
             return;
         }
         if let Work::Abandon(abandoned) = work {
-            if !session.was_begun_by(abandoned) {
-                return;
+            if session.was_begun_by(abandoned) {
+                self.end_transaction(context, id.session, Cause::BeginFailed);
             }
-            // The request may be waiting for the write lock in the middle of its transaction.
-            if let Some(parked) = self.queues.withdraw_request(abandoned) {
-                self.reject(context, parked.request, Error::interrupted());
-            }
+            return;
         }
         let Some(work) = self.wait_before_read(context, admission, id, work) else {
             return;
@@ -180,7 +176,7 @@ impl Clients {
     ) {
         let session = self.sessions.get(&request.session);
         if session.is_some_and(|session| session.was_begun_by(request)) {
-            self.run_internally(context, request.session, Work::Abort);
+            self.end_transaction(context, request.session, Cause::BeginFailed);
         }
         self.reject(context, request, error);
     }
@@ -190,13 +186,13 @@ impl Clients {
         self.expire_reservations(context, admission);
         self.expire_retries(context);
         self.reclaim_idle_connections(context, admission);
-        self.stop_writers(context);
+        self.stop_cancelled_runs(context);
         let now = context.now;
         let mut idle = BTreeSet::new();
         for (_, id) in self.queues.holders() {
             if let Some(session) = self.sessions.get(&id)
                 && session.held == 0
-                && session.long_run().is_none()
+                && !session.is_running()
                 && session.last_active_tick + context.config.write_idle_ticks <= now
                 && self.is_waited_for(context, admission, &session.databases)
                 && !admission.waits_for_transfer(id)
@@ -219,31 +215,16 @@ impl Clients {
             self.reject_waiting(context, parked.request, error.clone());
         }
         for id in idle {
-            if let Some(session) = self.sessions.get_mut(&id) {
-                session.ending.end_transaction(Error::misuse(
-                    rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-                    "the transaction idled too long while it held the write lock, and was rolled \
-                     back to unblock other writers; run it again",
-                ));
-            }
-            self.run_internally(context, id, Work::Abort);
+            self.end_transaction(context, id, Cause::Idle);
         }
     }
 
     /// Rolls back an idle transaction whose permissions were revoked, so that other writers do not
     /// wait for a lock that it cannot use. A running session detects the revocation itself.
     pub(crate) fn permissions_revoked(&mut self, context: &mut Context, id: SessionId) {
-        let Some(session) = self.sessions.get_mut(&id) else {
-            return;
-        };
-        let is_idle = session.held == 0 && !session.is_running() && session.long_run().is_none();
-        if is_idle && session.connection_state.in_transaction {
-            session.ending.end_transaction(Error::misuse(
-                rusqlite::ffi::SQLITE_AUTH,
-                "the transaction used a permission that has since been revoked, and was rolled \
-                 back",
-            ));
-            self.run_internally(context, id, Work::Abort);
+        let is_idle = |session: &Session| !session.is_running() && session.transaction.is_some();
+        if self.sessions.get(&id).is_some_and(is_idle) {
+            self.end_transaction(context, id, Cause::Revoked);
         }
     }
 
@@ -350,14 +331,12 @@ impl Clients {
         let id = request.session;
         let has_lost_one = self.settle_write_locks(context, catalogue, id);
         let has_failed = matches!(outcome, Outcome::Failed(_));
+        self.advance_phase(context, request, ended.transaction, has_failed);
         if request.serial == INTERNAL_SERIAL {
             self.ran_internally(context, request);
         }
         if let Some((text, has_written)) = ended.observation {
             self.learn(text, has_written);
-        }
-        if ended.transaction {
-            self.transaction_ended(request, has_failed);
         }
         let reply = match outcome {
             Outcome::Reply(reply) if ends_database => return Some((databases[0], reply)),
@@ -385,6 +364,7 @@ impl Clients {
             self.end_session(context, id);
             return None;
         }
+        self.continue_stop(context, id);
         if ended.run.on_worker.is_some() {
             self.after_long_run(context, catalogue, speculation, id, &databases);
         }
@@ -420,28 +400,6 @@ impl Clients {
         has_lost_one
     }
 
-    /// In a session for a single transaction, makes all requests after its end fail.
-    fn transaction_ended(&mut self, request: RequestId, has_failed: bool) {
-        let is_implicit = has_failed || request.serial == INTERNAL_SERIAL;
-        let is_rolled_back = is_implicit && !self.gate.has_written(request);
-        let session = self.sessions.get_mut(&request.session);
-        if let Some(session) = session.filter(|session| session.options.is_transaction) {
-            session
-                .ending
-                .end_only_transaction(|| match is_rolled_back {
-                    true => Error::misuse(
-                        rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-                        "the transaction was rolled back when an earlier statement failed; run it \
-                         again",
-                    ),
-                    false => Error::misuse(
-                        rusqlite::ffi::SQLITE_MISUSE,
-                        "the transaction has ended with its COMMIT or ROLLBACK: begin another one",
-                    ),
-                });
-        }
-    }
-
     /// Ends a request. If it failed in a shared session, the transaction that it began is rolled
     /// back, since other callers would continue in it unawares.
     fn end_script(&mut self, context: &mut Context, request: RequestId, has_failed: bool) {
@@ -450,7 +408,7 @@ impl Clients {
         };
         let has_begun = session.request_ended(request);
         if has_begun && has_failed && session.options.ends_failed_scripts {
-            self.run_internally(context, request.session, Work::Abort);
+            self.end_transaction(context, request.session, Cause::BeginFailed);
         }
     }
 

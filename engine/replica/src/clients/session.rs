@@ -6,6 +6,7 @@ use ringlite_syntax::statement_text::is_single_read;
 
 use super::select_text::SelectText;
 use super::termination::Termination;
+use super::transaction_end::Phase;
 use crate::DatabaseId;
 use crate::request::{
     ConnectionState, RequestId, SessionOptions, Source, StatementId, TransactionState, Work,
@@ -18,8 +19,6 @@ pub(super) struct Run {
     pub(super) connects: bool,
     /// Whether it may be more than one statement.
     is_script: bool,
-    /// Whether it rolls the transaction back.
-    rolls_back: bool,
     /// The SELECT that it prepares.
     prepares: Option<SelectText>,
     /// Whether an application thread has borrowed the connection.
@@ -34,7 +33,6 @@ impl Run {
             connects: matches!(work, Work::Connect { .. }),
             is_script: may_be_script(work.unrecorded()),
             is_borrowed: matches!(work, Work::Borrow),
-            rolls_back: matches!(work, Work::Abort | Work::Abandon(_)),
             prepares: match work {
                 Work::Prepare { sql, .. } => SelectText::of(sql),
                 _ => None,
@@ -52,6 +50,9 @@ pub(super) struct Transaction {
     /// Whether that request is still in progress. While it waits for the write lock, no other
     /// request may run in the transaction.
     is_beginning: bool,
+    /// Whether that request has ended another transaction first, in which later requests may have
+    /// been issued.
+    pub(super) follows_another: bool,
     /// Whether leadership was confirmed since it took its snapshot.
     pub(super) is_confirmed: bool,
     /// Its first statement, if that is a SELECT, which leaves open whether it writes.
@@ -62,11 +63,18 @@ pub(super) struct Transaction {
     has_written: bool,
 }
 
+impl Transaction {
+    /// Whether the session's waiting requests may have been issued in it.
+    pub(super) fn is_established(self) -> bool {
+        !self.is_beginning || self.follows_another
+    }
+}
+
 /// The consequences of a finished run.
 pub(super) struct Ended {
     pub(super) run: Run,
-    /// Whether the transaction that was open before it has ended.
-    pub(super) transaction: bool,
+    /// The transaction that was open before it, if that has ended.
+    pub(super) transaction: Option<Transaction>,
     /// The transaction's first SELECT, if it has just written for the first time (true), or has
     /// ended without a write (false).
     pub(super) observation: Option<(SelectText, bool)>,
@@ -119,8 +127,7 @@ pub(super) struct Session {
     /// A request that has waited behind `parked`, and since when. That counts for its lock timeout.
     pub(super) resumed: Option<(RequestId, u64)>,
     pub(super) ending: Termination,
-    /// Whether an operator has cancelled its current write.
-    pub(super) is_cancelled: bool,
+    pub(super) phase: Phase,
 }
 
 impl Session {
@@ -141,7 +148,7 @@ impl Session {
             dequeued: None,
             resumed: None,
             ending: Termination::default(),
-            is_cancelled: false,
+            phase: Phase::default(),
         }
     }
 
@@ -198,6 +205,19 @@ impl Session {
             !is_blocked
         });
         blocked
+    }
+
+    /// Removes the waiting requests whose callers read the reply. Cleanup requests stay.
+    pub(super) fn take_awaited(&mut self) -> Vec<RequestId> {
+        let waiting = std::mem::take(&mut self.waiting).into_iter();
+        let (awaited, cleanup): (VecDeque<_>, _) = waiting.partition(|at| at.work.is_awaited());
+        self.waiting = cleanup;
+        awaited.into_iter().map(|at| at.request).collect()
+    }
+
+    /// Whether its caller has yet to learn that a statement may have committed.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.phase.is_in_doubt() || self.ending.is_in_doubt()
     }
 
     /// Records that a request no longer waits for the write lock. Returns whether others can run.
@@ -260,7 +280,7 @@ impl Session {
         }
         let is_confirmed = before.is_some_and(|at| at.is_confirmed);
         let ended = Ended {
-            transaction: before.is_some() && !continues,
+            transaction: before.filter(|_| !continues),
             observation: observation.map(|text| (text, writes)),
             // A script that has ended the transaction may have read a newer snapshot afterwards.
             needs_confirmation: !is_confirmed || run.is_script && !continues,
@@ -269,6 +289,7 @@ impl Session {
         let begun = connection_state.in_transaction.then_some(Transaction {
             begun_by: request,
             is_beginning: true,
+            follows_another: before.is_some_and(Transaction::is_established),
             is_confirmed: false,
             opens_with: None,
             reserves_lock: false,
@@ -286,7 +307,6 @@ impl Session {
             _ => connection_state.has_snapshot.then_some(now),
         };
         self.connection_state = connection_state;
-        self.is_cancelled &= self.holds_lock();
         ended
     }
 
@@ -303,10 +323,9 @@ impl Session {
         self.transaction.is_some_and(|at| at.begun_by == request)
     }
 
-    /// The transaction state that a reply to `request` reports if it is released now.
+    /// The transaction state that a reply to `request` reports if it is made now.
     pub(super) fn transaction_after(&self, request: RequestId) -> TransactionState {
-        let is_ending = self.run.as_ref().is_some_and(|run| run.rolls_back);
-        match self.transaction.filter(|_| !is_ending) {
+        match self.transaction.filter(|_| !self.phase.is_lost()) {
             None => TransactionState::None,
             Some(transaction) if transaction.begun_by == request => TransactionState::Begun,
             Some(_) => TransactionState::Open,

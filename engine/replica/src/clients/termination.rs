@@ -1,4 +1,4 @@
-//! Ending sessions and transactions, and reporting the reason to their clients.
+//! Ending sessions, and reporting the reason to their clients.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,10 @@ use crate::context::Context;
 use crate::request::{RequestId, SessionId, StopReason, Work};
 use crate::{DatabaseEffect, DatabaseId, Effect, Error};
 
-/// Tracks why a session or its transaction is ending.
+/// Tracks why a session is ending.
 #[derive(Debug, Default)]
 pub(super) struct Termination {
-    /// Why the open transaction was ended without the client's request. In a session for one
-    /// transaction: why that is over.
-    of_transaction: Option<Error>,
-    /// Why the session itself ends.
-    of_session: Option<Error>,
+    reason: Option<Error>,
     /// Whether the session ends as soon as its current statement does.
     is_begun: bool,
     /// Whether the client has left, so that no reason needs to be kept for it.
@@ -22,54 +18,22 @@ pub(super) struct Termination {
 }
 
 impl Termination {
-    /// Records that the open transaction was ended without the client's request.
-    pub(super) fn end_transaction(&mut self, why: Error) {
-        self.of_transaction = Some(why);
-    }
-
-    /// Records that the session's only transaction is over. The first reason counts.
-    pub(super) fn end_only_transaction(&mut self, why: impl FnOnce() -> Error) {
-        self.of_transaction.get_or_insert_with(why);
-    }
-
-    /// The error that the next request gets instead of running. In a session for one transaction,
-    /// every later request gets it too.
-    pub(super) fn take_error(&mut self, is_only_transaction: bool) -> Option<Error> {
-        match is_only_transaction {
-            true => self.of_transaction.clone(),
-            false => self.of_transaction.take(),
-        }
-    }
-
     /// Records that one of the session's databases is gone. The first reason counts.
     pub(super) fn lose_database(&mut self, why: Error) {
-        self.of_session.get_or_insert(why);
-    }
-
-    /// Records that the session's database is gone. Its client gets that error next, unless an
-    /// unknown outcome has yet to be reported.
-    pub(super) fn end_with_database(&mut self, why: Error) {
-        let why = match self.is_in_doubt() {
-            true => Error::OutcomeUnknown,
-            false => why,
-        };
-        self.of_transaction = None;
-        self.of_session = Some(why);
+        self.reason.get_or_insert(why);
     }
 
     /// Records that ending the statement has committed it. Outside a transaction, SQLite commits a
     /// statement that is ended between two rows. It was not rolled back, so the client must check
     /// the data before it retries.
     pub(super) fn has_committed(&mut self) {
-        for why in [&mut self.of_transaction, &mut self.of_session] {
-            if why.is_some() {
-                *why = Some(Error::OutcomeUnknown);
-            }
+        if self.reason.is_some() {
+            self.reason = Some(Error::OutcomeUnknown);
         }
     }
 
-    fn is_in_doubt(&self) -> bool {
-        [&self.of_transaction, &self.of_session].contains(&&Some(Error::OutcomeUnknown))
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.reason == Some(Error::OutcomeUnknown)
     }
 
     /// Whether the session ends as soon as its current statement does.
@@ -120,7 +84,10 @@ impl Clients {
         let sessions = self.sessions.iter_mut();
         for (id, session) in sessions.filter(|(_, at)| at.databases.contains(&database)) {
             pending.extend(session.waiting.drain(..).map(|at| at.request));
-            session.ending.end_with_database(error.clone());
+            session.ending.reason = Some(match session.is_in_doubt() {
+                true => Error::OutcomeUnknown,
+                false => error.clone(),
+            });
             if session.databases.len() > 1 {
                 // It may hold the write locks of its other databases until its run has ended.
                 ending.push(*id);
@@ -196,7 +163,7 @@ impl Clients {
         let parked = parked.map(|parked| parked.request);
         let waiting = closed.waiting.into_iter().map(|at| at.request);
         let Termination {
-            of_session: reason,
+            reason,
             is_abandoned,
             ..
         } = closed.ending;
@@ -220,7 +187,7 @@ impl Clients {
             context
                 .effects
                 .push_back(DatabaseEffect::CloseSession { session: id }.into());
-            if session.ending.is_in_doubt() && !session.ending.is_abandoned {
+            if session.is_in_doubt() && !session.ending.is_abandoned {
                 // Its next request must not get an error which claims that nothing was committed.
                 self.close_reasons.0.insert(id, Error::OutcomeUnknown);
             }

@@ -141,6 +141,13 @@ impl WriteQueues {
         waiting.any(|parked| parked.request == request)
     }
 
+    /// The waiting request of a session.
+    pub(super) fn ticket_of(&self, session: SessionId) -> Option<Ticket> {
+        let mut waiting = self.parked.iter();
+        let (ticket, _) = waiting.find(|(_, parked)| parked.request.session == session)?;
+        Some(*ticket)
+    }
+
     fn take(&mut self, ticket: Ticket) -> Option<Parked> {
         let parked = self.parked.remove(&ticket)?;
         for database in &parked.databases {
@@ -192,13 +199,6 @@ impl WriteQueues {
         let own = waiting.filter(|(_, parked)| parked.request.session == session);
         let own = own.map(|(ticket, _)| *ticket).collect();
         self.take_all(own)
-    }
-
-    /// Removes a single waiting request.
-    pub(super) fn withdraw_request(&mut self, request: RequestId) -> Option<Parked> {
-        let mut waiting = self.parked.iter();
-        let (ticket, _) = waiting.find(|(_, parked)| parked.request == request)?;
-        self.take(*ticket)
     }
 
     /// Removes the queue of a dropped database, and returns its requests.

@@ -69,6 +69,12 @@ impl Replica {
                 self.clients.abandon(&mut self.context, &admission, request);
             }
             Request::Sql(work) => self.clients.run(&mut self.context, &admission, id, work),
+            Request::InTransaction { work, tag } => {
+                match self.clients.rejection_in_transaction(id.session) {
+                    Some(error) => self.reject(id, error),
+                    None => self.handle_request(id, options, Request::run(work, tag, false)),
+                }
+            }
             Request::Write { work, tag } => {
                 self.clients
                     .write_once(&mut self.context, &admission, &self.writes, id, work, tag);

@@ -8,7 +8,9 @@ use ringlite_replica::{
     request::{Batch, BatchStatement, BatchUse, Executed, Outcome, StatementResult, Work},
     rows::{PackedRows, Value},
 };
-use ringlite_syntax::statement_text::{reads_journal_mode, statement_starts};
+use ringlite_syntax::statement_text::{
+    ends_transaction, may_leave_transaction_open, reads_journal_mode, statement_starts,
+};
 use rusqlite::ffi;
 
 use super::marks::{self, Marks};
@@ -23,6 +25,29 @@ use ringlite_runtime::printable::shorten;
 const ROWS_BYTES_MAX: usize = 64 << 20;
 /// Memory for rows is reserved in steps of this size.
 const RESERVE_BYTES: usize = 4 << 10;
+
+/// Whether the caller expects a transaction to be open after these statements.
+fn is_open_after(sql: &str, was_open: bool) -> bool {
+    may_leave_transaction_open(sql) || was_open && !ends_transaction(sql)
+}
+
+/// Fails the statements of a transaction that is gone, up to its COMMIT or ROLLBACK. They would
+/// autocommit.
+fn reject_rest_of_transaction(batch: &mut Batch) {
+    for statement in batch
+        .statements
+        .clone()
+        .iter()
+        .skip(batch.progress.answers.len())
+    {
+        let mut answer = StatementResult::Failed(Error::rolled_back_earlier());
+        count_failure(batch, &mut answer);
+        batch.progress.answers.push((answer, 0));
+        if !is_open_after(&statement.sql, true) {
+            return;
+        }
+    }
+}
 
 impl SqlSession {
     pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
@@ -67,7 +92,7 @@ impl SqlSession {
         let answers = &mut batch.progress.answers;
         answers.reserve_exact(statements.len() - answers.len());
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
-            let begun = Instant::now();
+            let (begun, was_open) = (Instant::now(), self.in_transaction());
             let mut answer = match self.run_statement(statement, batch) {
                 Ok(answer) => answer,
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
@@ -97,6 +122,9 @@ impl SqlSession {
             }
             if !has_memory || has_failed && batch.is_chain {
                 break;
+            }
+            if has_failed && !self.in_transaction() && is_open_after(&statement.sql, was_open) {
+                reject_rest_of_transaction(batch);
             }
             // A batch of short statements can be long too, so the run may pause between them.
             let has_more = batch.progress.answers.len() < statements.len();

@@ -15,7 +15,7 @@ use rusqlite::{Connection, ffi};
 
 use super::exposure::{self, TableNames};
 use super::statement_cache::{Home, Ready, reject_tail};
-use super::{SqlSession, Stop, empty_statement, rolled_back};
+use super::{SqlSession, Stop, empty_statement};
 use crate::authorizer::Exposure;
 use crate::progress;
 use crate::statement::{Control, Statement, Step};
@@ -169,7 +169,7 @@ impl SqlSession {
         commits: bool,
     ) -> Result<Executed, Error> {
         let ended = match self.connection.watch().stop_error() {
-            _ if !self.in_transaction() => Err(rolled_back()),
+            _ if !self.in_transaction() => Err(Error::rolled_back_earlier()),
             Some(stopped) => Err(stopped),
             None if commits => self.run_control(limits, "COMMIT"),
             None => Ok(()),
@@ -228,7 +228,7 @@ impl SqlSession {
         }
         let settled = match exposed.has_rolled_back {
             // A SAVEPOINT may have begun another transaction since.
-            true => self.abort().and(Err(rolled_back())),
+            true => self.abort().and(Err(Error::rolled_back_earlier())),
             false => (tables.renamed_since(&self.connection))
                 .map(|renamed| self.rebuilds.note_altered(renamed)),
         };

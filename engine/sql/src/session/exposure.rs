@@ -12,7 +12,6 @@ use ringlite_replica::Error;
 use rusqlite::{Connection, ffi};
 
 use super::connection::SessionConnection;
-use super::rolled_back;
 use crate::authorizer::{self, Denial, Exposure};
 use crate::subject::TableName;
 
@@ -117,7 +116,7 @@ pub(super) fn error_of(error: &rusqlite::Error, denial: Option<Denial>) -> Error
         (code @ ffi::SQLITE_AUTH, Some(Denial::Because(message))) => {
             Error::Sqlite { code, message }
         }
-        (ffi::SQLITE_CONSTRAINT_COMMITHOOK, _) => rolled_back(),
+        (ffi::SQLITE_CONSTRAINT_COMMITHOOK, _) => Error::rolled_back_earlier(),
         (code, _) => {
             let message = error.to_string();
             Error::Sqlite { code, message }

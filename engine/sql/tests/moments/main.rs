@@ -14,6 +14,7 @@ mod format_level;
 mod full_disks;
 mod large;
 mod long_runs;
+mod lost_transactions;
 mod members;
 mod partial_commits;
 mod prune;

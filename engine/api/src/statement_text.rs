@@ -141,7 +141,7 @@ fn verb(sql: &str) -> Option<&str> {
 #[cfg_attr(not(feature = "fuzzing"), allow(unreachable_pub))]
 pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // Recording settings must not panic on any input.
-    let settings = ringlite_session::RecordedSettings::default();
+    let mut settings = ringlite_session::RecordedSettings::default();
     settings.note_success(sql);
     settings.note_failure(sql);
     let (Ok(text), false) = (StatementText::new(sql), sql.contains('\0')) else {

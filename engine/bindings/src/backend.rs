@@ -14,6 +14,22 @@ use crate::{Node, Waiting};
 /// Cancels the running statement of a session.
 pub(crate) type Interrupt = Box<dyn Fn() + Send>;
 
+/// The end of a wait for a request.
+pub(crate) enum Waited<T> {
+    Returned(Result<T>),
+    /// It was interrupted, and has not ended in time. The state of its session is unknown.
+    GaveUp,
+}
+
+impl<T> Waited<T> {
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Waited<U> {
+        match self {
+            Self::Returned(result) => Waited::Returned(result.map(convert)),
+            Self::GaveUp => Waited::GaveUp,
+        }
+    }
+}
+
 pub(crate) enum Backend {
     /// The node is there to keep it running.
     Embedded(Database, Node),
@@ -35,6 +51,14 @@ impl Backend {
                 Self::Embedded(session.into(), node.clone())
             }
             Self::Network(session) => Self::Network(session.fork_with(adjust).into()),
+        }
+    }
+
+    /// Makes statements fail after the loss of a transaction, up to its end. `is_lost`: from now on.
+    pub(crate) fn fail_after_loss(&self, is_lost: bool) {
+        match self {
+            Self::Embedded(database, _) => database.session().fail_after_loss(is_lost),
+            Self::Network(session) => session.fail_after_loss(is_lost),
         }
     }
 
@@ -65,8 +89,8 @@ impl Backend {
         }
     }
 
-    /// Runs work in the session on the leader. `None`: it was cancelled, and has not ended.
-    pub(crate) fn run(&mut self, work: Work, waiting: &mut Waiting) -> Option<Result<Reply>> {
+    /// Runs work in the session on the leader.
+    pub(crate) fn run(&mut self, work: Work, waiting: &mut Waiting) -> Waited<Reply> {
         match self {
             Self::Embedded(database, _) => {
                 let mode = match waiting.skips_polling() {
@@ -74,9 +98,12 @@ impl Backend {
                     false => Mode::Async,
                 };
                 let interrupt = || database.interrupt_handle().interrupt();
-                waiting.until(database.session().run(work, mode), interrupt)
+                let reply = waiting.until(database.session().run(work, mode), interrupt);
+                reply.map_or(Waited::GaveUp, Waited::Returned)
             }
-            Self::Network(session) => Some(waiting.on_this_thread(|| session.run(&work))),
+            Self::Network(session) => {
+                Waited::Returned(waiting.on_this_thread(|| session.run(&work)))
+            }
         }
     }
 
@@ -87,11 +114,11 @@ impl Backend {
         sql: &str,
         values: Vec<Value>,
         waiting: &mut Waiting,
-    ) -> Option<Result<RowBatch>> {
+    ) -> Waited<RowBatch> {
         if let Self::Embedded(database, _) = self {
             let read = || database.session().query_on_this_thread(level, sql, &values);
             if let Some(rows) = waiting.on_this_thread(read) {
-                return Some(rows);
+                return Waited::Returned(rows);
             }
         }
         let work = Work::Query {
@@ -100,7 +127,7 @@ impl Backend {
                 bytes_max: RESULT_BYTES_MAX,
             },
         };
-        Some(self.run(work, waiting)?.map(Reply::into_rows))
+        self.run(work, waiting).map(Reply::into_rows)
     }
 
     /// The open transaction's connection, if it is on this node.

@@ -13,11 +13,11 @@ use ringlite::internals::BorrowedTransaction;
 use ringlite::rusqlite::ffi;
 use ringlite::{Position, ReadLevel, Rows, StatementKind, StatementText, Value};
 use ringlite_node::shard;
-use ringlite_replica::request::{Executed, Reply, SessionOptions, Work};
+use ringlite_replica::request::{Executed, SessionOptions, Work};
 use ringlite_session::NetworkSession;
 
 use self::streaming::Stream;
-use crate::backend::{Backend, Interrupt};
+use crate::backend::{Backend, Interrupt, Waited};
 use crate::{Error, ErrorKind, Node, Result, Waiting};
 
 /// Borrowing the connection costs as much as two statements on the shard.
@@ -37,7 +37,6 @@ pub struct Connection {
     backend: Backend,
     stream: Option<Stream>,
     interrupter: Interrupter,
-    is_transaction_lost: bool,
     read_level: ReadLevel,
 }
 
@@ -98,6 +97,7 @@ impl Connection {
     }
 
     fn new(backend: Backend) -> Self {
+        backend.fail_after_loss(false);
         let interrupter = Interrupter::default();
         *interrupter.statement() = Some(backend.interrupt());
         Self {
@@ -106,7 +106,6 @@ impl Connection {
             backend,
             stream: None,
             interrupter,
-            is_transaction_lost: false,
             read_level: ReadLevel::Linearizable,
         }
     }
@@ -133,6 +132,7 @@ impl Connection {
     /// Ends the session and its transaction, and continues in a new one with the same PRAGMAs.
     fn replace_session(&mut self, adjust: impl FnOnce(&mut SessionOptions)) {
         self.backend = self.backend.fork(adjust);
+        self.backend.fail_after_loss(false);
         *self.interrupter.statement() = Some(self.backend.interrupt());
     }
 
@@ -170,8 +170,7 @@ impl Connection {
 
     /// Whether a transaction still needs a commit or rollback.
     pub fn in_transaction(&self) -> bool {
-        self.is_transaction_lost
-            || self.backend.in_transaction() && self.stream != Some(Stream::InOwnTransaction)
+        self.backend.in_transaction() && self.stream != Some(Stream::InOwnTransaction)
     }
 
     /// Runs a statement that returns no rows.
@@ -187,7 +186,7 @@ impl Connection {
         check_count(text, &values)?;
         let work = Work::execute(text.sql(), values);
         let reply = self.run(text, waiting, |backend, waiting| backend.run(work, waiting))?;
-        Ok(reply.map(Reply::into_executed).unwrap_or_default())
+        Ok(reply.into_executed())
     }
 
     /// Runs an INSERT, UPDATE or DELETE as one of a series, which [`Connection::end_series`] ends.
@@ -206,14 +205,15 @@ impl Connection {
             let executed = waiting.on_this_thread(|| borrowed.execute(text.sql(), values));
             if executed.is_err() {
                 self.end_series()?;
-                self.is_transaction_lost = !self.in_transaction();
             }
             return Ok(executed?);
         }
         let runs = self.series_runs.saturating_add(1);
         let executed = self.execute(text, values, waiting)?;
         if runs == RUNS_BEFORE_BORROWING {
-            self.borrowed = self.send(false, |backend| Some(backend.borrow_transaction()))?;
+            self.borrowed = self.send(false, |backend| {
+                Waited::Returned(backend.borrow_transaction())
+            })?;
         }
         self.series_runs = runs;
         Ok(executed)
@@ -225,15 +225,10 @@ impl Connection {
     /// The transaction was rolled back meanwhile.
     pub fn end_series(&mut self) -> Result<()> {
         self.series_runs = 0;
-        let Some(borrowed) = self.borrowed.take() else {
-            return Ok(());
-        };
-        let finished = borrowed.finish();
-        self.is_transaction_lost = finished.is_err() && !self.in_transaction();
-        Ok(finished?)
+        Ok((self.borrowed.take()).map_or(Ok(()), BorrowedTransaction::finish)?)
     }
 
-    /// Runs any statement, and returns all its rows. `None` means no columns and no rows.
+    /// Runs any statement, and returns all its rows.
     ///
     /// # Errors
     /// Those of [`ringlite::Database::query_with`]. Also fails for a wrong number of values.
@@ -242,7 +237,7 @@ impl Connection {
         text: &StatementText,
         values: Vec<Value>,
         waiting: &mut Waiting,
-    ) -> Result<Option<Rows>> {
+    ) -> Result<Rows> {
         check_count(text, &values)?;
         let level = match text.kind() == StatementKind::Select && !self.in_transaction() {
             true => self.level_with_own_writes(),
@@ -251,7 +246,7 @@ impl Connection {
         let rows = self.run(text, waiting, |backend, waiting| {
             backend.query(level, text.sql(), values, waiting)
         });
-        Ok(rows?.map(Rows::from))
+        rows.map(Rows::from)
     }
 
     /// Runs statements without parameters until one fails, and discards their rows. If the script
@@ -335,43 +330,35 @@ impl Connection {
         executed.map(drop)
     }
 
-    /// Runs a statement with `send`. Returns `None` for the rollback of an aborted transaction,
-    /// which needs no request.
+    /// Runs a statement with `send`.
     fn run<T>(
         &mut self,
         text: &StatementText,
         waiting: &mut Waiting,
-        send: impl FnOnce(&mut Backend, &mut Waiting) -> Option<ringlite::Result<T>>,
-    ) -> Result<Option<T>> {
+        send: impl FnOnce(&mut Backend, &mut Waiting) -> Waited<T>,
+    ) -> Result<T> {
         self.end_stream(waiting);
-        if self.is_transaction_lost && text.kind() == StatementKind::Rollback {
-            self.is_transaction_lost = false;
-            return Ok(None);
-        }
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
-        self.send(ends, |backend| send(backend, waiting)).map(Some)
+        self.send(ends, |backend| send(backend, waiting))
     }
 
-    /// Makes a request, and tracks the transaction state. `ends`: it is a commit or rollback.
+    /// Makes a request. `ends`: it is a commit or rollback.
     fn send<T>(
         &mut self,
         ends: bool,
-        request: impl FnOnce(&mut Backend) -> Option<ringlite::Result<T>>,
+        request: impl FnOnce(&mut Backend) -> Waited<T>,
     ) -> Result<T> {
         self.end_series()?;
-        if self.is_transaction_lost {
-            self.is_transaction_lost = !ends;
-            return Err(transaction_lost());
+        match request(&mut self.backend) {
+            Waited::Returned(result) => Ok(result?),
+            Waited::GaveUp => {
+                // Closing the session ends any open statement and transaction.
+                let is_lost = self.in_transaction() && !ends;
+                self.replace_session(|_| {});
+                self.backend.fail_after_loss(is_lost);
+                Err(ringlite::Error::OutcomeUnknown.into())
+            }
         }
-        let was_open = self.in_transaction();
-        let result = request(&mut self.backend);
-        if result.is_none() {
-            // The session's state is unknown. Closing it ends any open statement and transaction.
-            self.replace_session(|_| {});
-        }
-        let has_failed = !matches!(result, Some(Ok(_)));
-        self.is_transaction_lost = has_failed && was_open && !ends && !self.in_transaction();
-        Ok(result.ok_or(ringlite::Error::OutcomeUnknown)??)
     }
 }
 
@@ -389,16 +376,5 @@ fn interrupted() -> Error {
         kind: ErrorKind::Interrupted,
         code: ffi::SQLITE_INTERRUPT,
         message: "the script was interrupted".into(),
-    }
-}
-
-fn transaction_lost() -> Error {
-    Error {
-        kind: ErrorKind::Retry,
-        code: ffi::SQLITE_ABORT_ROLLBACK,
-        message:
-            "an earlier error aborted this transaction, and none of it was committed: roll it \
-             back, and run it again"
-                .into(),
     }
 }

@@ -81,7 +81,7 @@ impl Session {
 
     pub(crate) fn query(&self, text: &StatementText, values: Vec<Stored>) -> Result<Rows> {
         let rows = self.with(|session, waiting| session.query(text, values, waiting))?;
-        Ok(rows.map(Rows::from).unwrap_or_default())
+        Ok(rows.into())
     }
 }
 

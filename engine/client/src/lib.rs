@@ -117,8 +117,8 @@ pub struct Client {
     /// The transaction state in the last response, if the server reports it.
     transaction: Option<TransactionState>,
     last_failure: Option<TypedFailure>,
-    /// Precedes each request, if the connection serves a session of a pool.
-    pooled: Option<PoolRequest>,
+    /// Precedes each request, to name its pooled session or its write id.
+    prefix: Option<PoolRequest>,
     /// Whether the server is still sending the rows of a query.
     has_unread_rows: bool,
 }
@@ -185,7 +185,7 @@ impl Client {
             transport,
             transaction: None,
             last_failure: None,
-            pooled: None,
+            prefix: None,
             has_unread_rows: false,
         };
         client.reconnect()?;
@@ -668,7 +668,7 @@ impl Client {
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
     ) -> Result<Response, ClientError> {
-        let prefix = self.pooled.clone().map(Request::Pool);
+        let prefix = self.prefix.clone().map(Request::Pool);
         let response = self.exchange_any(|out| {
             prefix.iter().try_for_each(|prefix| prefix.encode(out))?;
             encode(out)

@@ -1,12 +1,16 @@
 //! Client methods for the session layer, mainly for pools of sessions: see [`PoolRequest`].
 
+use ringlite_raft::{LogIndex, Term};
 use ringlite_replica::request::{
     Reply, RowLimit, SessionOptions, Source, TransactionState, Work, WriteTag,
 };
+use ringlite_replica::writes::LogPosition;
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, QueryEnd};
 use ringlite_protocol::{OPEN_EXISTING, PoolId, PoolRequest, Request, Response, Trailer, flags_of};
+
+const UNKNOWN_REQUEST: u64 = ringlite_protocol::FailureCode::Parse as u64;
 
 #[doc(hidden)]
 impl Client {
@@ -38,7 +42,6 @@ impl Client {
 
     /// Makes this the control connection of a pool. Returns false if the server knows no pools.
     pub fn open_pool(&mut self, pool: PoolId) -> Result<bool, ClientError> {
-        const UNKNOWN_REQUEST: u64 = ringlite_protocol::FailureCode::Parse as u64;
         match self.request_empty(&Request::Pool(PoolRequest::Open(pool))) {
             Err(ClientError::Failure { code, .. }) if code == UNKNOWN_REQUEST => Ok(false),
             opened => opened.map(|()| true),
@@ -63,7 +66,7 @@ impl Client {
         options: SessionOptions,
         database: &str,
     ) {
-        self.pooled = Some(PoolRequest::UseSession {
+        self.prefix = Some(PoolRequest::UseSession {
             pool,
             session,
             flags: flags_of(options),
@@ -75,7 +78,25 @@ impl Client {
         }
     }
 
-    /// Runs SQL text, which `interrupter` can cancel. Only a pooled session sends the tag.
+    /// The leader's term and commit index, for write ids. `None` if it takes no ids from clients.
+    pub fn log_position(&mut self) -> Result<Option<LogPosition>, ClientError> {
+        match self.request(&Request::Pool(PoolRequest::LogPosition)) {
+            Ok(Response::Result {
+                last_insert_rowid,
+                changes,
+            }) => Ok(Some(LogPosition {
+                term: Term(last_insert_rowid.cast_unsigned()),
+                committed: LogIndex(changes),
+                is_recorded: true,
+            })),
+            Ok(other) => Err(self.unexpected("RESULT", &other)),
+            Err(ClientError::Failure { code, .. }) if code == UNKNOWN_REQUEST => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Runs SQL text, which `interrupter` can cancel. The tag needs a pooled session, or a server
+    /// that has reported its [`Client::log_position`].
     ///
     /// After an incomplete batch of rows, the next work must be [`Work::Continue`] or
     /// [`Work::Interrupt`].
@@ -134,8 +155,9 @@ impl Client {
     }
 
     fn set_tag(&mut self, new: Option<WriteTag>) {
-        if let Some(PoolRequest::UseSession { tag, .. }) = &mut self.pooled {
-            *tag = new;
+        match &mut self.prefix {
+            Some(PoolRequest::UseSession { tag, .. }) => *tag = new,
+            prefix => *prefix = new.map(PoolRequest::Tag),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! A *control connection* opens the pool, and owns its sessions: they end when it closes. Any other
 //! connection can serve one request of any session, by naming it first. A session with an open
 //! transaction also ends with the connection that served its last request.
+//!
+//! The same message type also opens links, and gives write ids to a client's own session.
 
 use ringlite_replica::request::WriteTag;
 
@@ -20,6 +22,8 @@ const USE_SESSION: u64 = 2;
 const CLOSE_SESSION: u64 = 3;
 const OPEN_LINK: u64 = 4;
 const OPEN_CLIENT_LINK: u64 = 5;
+const LOG_POSITION: u64 = 6;
+const TAG: u64 = 7;
 
 /// Identifies a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,6 +66,11 @@ pub enum PoolRequest {
         /// It selects the shard.
         database: String,
     },
+    /// Asks the leader of the connection's open database what write ids need. The response is that
+    /// of [`PoolRequest::OpenClientLink`]. Version 0.3.0 and earlier ones reject it as unknown.
+    LogPosition,
+    /// Makes the next statement of the connection's own session run at most once. No response.
+    Tag(WriteTag),
 }
 
 impl PoolId {
@@ -113,6 +122,11 @@ impl PoolRequest {
                 put_u64(out, OPEN_CLIENT_LINK);
                 put_blob(out, database.as_bytes());
             }
+            Self::LogPosition => put_u64(out, LOG_POSITION),
+            Self::Tag(tag) => {
+                put_u64(out, TAG);
+                put_blob(out, &tag.to_bytes());
+            }
         }
     }
 
@@ -137,6 +151,8 @@ impl PoolRequest {
             OPEN_CLIENT_LINK => Self::OpenClientLink {
                 database: body.counted_text("the database")?.to_owned(),
             },
+            LOG_POSITION => Self::LogPosition,
+            TAG => Self::Tag(WriteTag::from_bytes(body.blob("the tag")?).ok_or_else(unknown)?),
             _ => return Err(unknown()),
         })
     }
@@ -145,6 +161,8 @@ impl PoolRequest {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use ringlite_replica::request::Attempt;
+    use ringlite_replica::writes::WriteIds;
 
     use super::*;
 
@@ -158,6 +176,8 @@ mod tests {
                 PoolRequest::CloseSession(session),
                 PoolRequest::OpenLink { shard, node: session },
                 PoolRequest::OpenClientLink { database: session.to_string() },
+                PoolRequest::LogPosition,
+                PoolRequest::Tag(WriteIds::new(session).begin().tag(Attempt::Retry)),
             ] {
                 let mut body = Vec::new();
                 request.put(&mut body);

@@ -172,9 +172,7 @@ impl Session {
         let rows = self.run(py, statement, autocommit, |connection, waiting| {
             connection.query(&statement.text, values, waiting)
         });
-        let Some(rows) = rows? else {
-            return Ok((PyTuple::empty(py), PyList::empty(py)));
-        };
+        let rows = rows?;
         Ok((
             to_names(py, rows.columns())?,
             to_list(py, rows.into_values())?,
@@ -229,8 +227,7 @@ impl Session {
             self.run(py, statement, autocommit, |connection, waiting| {
                 for values in chunk {
                     changes += if statement.is_query {
-                        let rows = connection.query(text, values, waiting)?;
-                        rows.map_or(0, |rows| rows.len() as u64)
+                        connection.query(text, values, waiting)?.len() as u64
                     } else {
                         connection.execute_next(text, values, waiting)?.changes
                     };

@@ -30,9 +30,9 @@ use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
 
-use crate::failure::{Attempted, Failure};
-use crate::local_session::{LocalSession, sql_request};
+use crate::local_session::LocalSession;
 use crate::lock;
+use crate::machine::{Attempted, Failure};
 use crate::router::Router;
 use crate::shard_client::ShardClient;
 
@@ -336,7 +336,7 @@ impl BatchRunner {
                     grown.await.map_err(Failure::of_open)?
                 }
             };
-            let request = sql_request(Work::Batch(batch.clone()), tag);
+            let request = Request::run(Work::Batch(batch.clone()), tag, false);
             match self.call(&session.0, database, request).await {
                 // The node has lost and regained leadership, or the database was replaced.
                 Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}

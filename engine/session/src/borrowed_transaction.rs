@@ -2,15 +2,16 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_lite::future::block_on;
-use ringlite_replica::request::Executed;
+use ringlite_node::shard::pending_requests::Replied;
+use ringlite_replica::request::{Executed, TransactionState};
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 
 use crate::local_session::PendingReply;
+use crate::machine::{ClientMachine, Destination};
 use crate::session::Session;
 
 /// The session's SQLite connection. Its other requests wait until [`BorrowedTransaction::finish`].
@@ -30,11 +31,13 @@ impl Session {
     /// # Errors
     /// The transaction has been rolled back.
     pub fn borrow_transaction(self: &Arc<Self>) -> Result<Option<BorrowedTransaction>> {
-        if !self.local.in_transaction() {
+        let place = self.calls.with(|machine| machine.session_of_transaction());
+        if !matches!(place, Some(Destination::Local(_))) {
             return Ok(None);
         }
-        let borrowed = block_on(self.local.borrow_connection(None).wait());
-        let (connection, reply) = borrowed.map_err(|error| self.lose_transaction(error))?;
+        let borrowed = block_on(self.local.borrow_connection(None).wait_with_state());
+        let (connection, reply) =
+            borrowed.map_err(|replied| self.take_back(replied).err().unwrap_or(Error::Stopped))?;
         Ok(Some(BorrowedTransaction {
             connection,
             reply,
@@ -42,13 +45,16 @@ impl Session {
         }))
     }
 
-    /// The shard leaves the notes of a session that has ended as they are.
-    fn lose_transaction(&self, error: Error) -> Error {
-        if !matches!(error, Error::NotLeader { .. } | Error::NoDatabaseOpened) {
-            return error;
+    /// Takes the reply to the request for the connection. Nothing that may run on it ends the
+    /// transaction, so a transaction that is over has been lost.
+    fn take_back(&self, replied: Replied) -> Result<()> {
+        if replied.transaction == TransactionState::None {
+            self.calls.with(ClientMachine::lose_transaction);
         }
-        (self.local.notes.in_transaction).store(false, Ordering::Relaxed);
-        self.shard().leadership().not_leader()
+        match replied.reply {
+            Err(Error::NoDatabaseOpened) => Err(self.shard().leadership().not_leader()),
+            reply => reply.map(drop),
+        }
     }
 }
 
@@ -67,10 +73,8 @@ impl BorrowedTransaction {
     /// The shard has rolled the transaction back.
     pub fn finish(self) -> Result<()> {
         self.connection.return_open();
-        let reply = block_on(self.reply.wait());
-        reply
-            .map(drop)
-            .map_err(|error| self.session.lose_transaction(error))
+        self.session
+            .take_back(block_on(self.reply.wait_with_state()))
     }
 }
 

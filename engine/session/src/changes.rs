@@ -22,7 +22,8 @@ use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
 use self::reading::{Reading, foreign_cursor};
-use crate::route::{LEADER_TIMEOUT, Route, WriteId};
+use crate::machine::{LEADER_TIMEOUT, WriteId};
+use crate::route::Route;
 use crate::shard_client::ShardClient;
 use crate::workers;
 

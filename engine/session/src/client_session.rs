@@ -1,30 +1,21 @@
-//! A session over a network connection: tracks its transaction, restores its settings on a new
-//! connection, and decides what a failed request means.
-//!
-//! | a request gets | in a transaction | outside one |
-//! |---|---|---|
-//! | an error of SQLite | failed, or rolled back | failed |
-//! | "not leader" | rolled back | not executed |
-//! | no response, or "outcome unknown" | rolled back | not executed |
-//!
-//! The last case is unknown instead if the request may have committed.
+//! The shell's session. Its caller makes each request itself, so that it can stream the rows, and
+//! reconnects after [`RequestFailure::NotExecuted`].
 
-use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use ringlite_client::interrupter::Interrupter;
-use ringlite_client::{Client, ClientError, QueryEnd};
-use ringlite_protocol::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
+use futures_lite::future::block_on;
+use ringlite_client::{Client, ClientError};
 use ringlite_replica::Error;
-use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
-use ringlite_syntax::statement_text::{may_change_transaction, may_commit, may_return_written};
+use ringlite_replica::request::{Reply, Work};
+use ringlite_replica::writes::WriteIds;
+use ringlite_sql::settings::Settings;
 
+use crate::calls::{Calls, Outgoing, Transport};
+use crate::machine::{
+    AfterLoss, Attempted, Call, Delivery, Destination, Environment, Failure, Retry, WriteId,
+};
 use crate::scope::{Scope, sql_of};
-
-/// A connection that another thread can interrupt.
-pub(crate) struct PooledConnection {
-    pub(crate) client: Client,
-    pub(crate) interrupter: Arc<Interrupter>,
-}
+use crate::wire_session::{WireSession, set_up};
 
 /// Why a request has no result.
 #[derive(Debug)]
@@ -39,76 +30,41 @@ pub enum RequestFailure {
     Unknown(ClientError),
 }
 
-impl RequestFailure {
-    /// Classifies the error of a request outside a transaction.
-    pub(crate) fn of(error: ClientError, may_commit: bool) -> Self {
-        if !error.ends_session() {
-            return Self::Failed(error);
-        }
-        let is_rejected =
-            error.is_not_leader() || matches!(error, ClientError::NotConnected { .. });
-        match may_commit && !is_rejected {
-            true => Self::Unknown(error),
-            false => Self::NotExecuted(error),
-        }
-    }
-}
-
-/// What the client knows about its session on the server.
-#[derive(Debug, Default)]
+/// A session that keeps its PRAGMAs when its client reconnects.
 pub struct ClientSession {
-    scope: Arc<Scope>,
-    transaction: TransactionState,
-    /// Whether the scope has been restored in the server's current session.
+    calls: Calls,
+    wire: WireSession,
+    /// Counts the client's connections.
+    generation: u64,
+    /// Whether the PRAGMAs have been restored on the current one.
     is_set_up: bool,
 }
 
-impl ClientSession {
-    pub(crate) fn new(scope: Arc<Scope>) -> Self {
+impl Default for ClientSession {
+    fn default() -> Self {
         Self {
-            scope,
-            ..Self::default()
+            calls: Calls::new(Settings::NONE, AfterLoss::Autocommit),
+            wire: WireSession::default(),
+            generation: 0,
+            is_set_up: false,
         }
     }
+}
 
-    /// Connects to the current leader. The session keeps its settings.
+impl ClientSession {
+    /// Connects to the current leader.
     ///
     /// # Errors
     /// Those of [`Client::reconnect`].
     pub fn reconnect(&mut self, client: &mut Client) -> Result<(), ClientError> {
-        self.is_set_up = false;
+        (self.wire, self.is_set_up) = (WireSession::default(), false);
+        self.generation += 1;
         client.reconnect()
     }
 
-    /// Checks the connection, and restores the scope if the server's session is new.
-    pub(crate) fn set_up(&mut self, client: &mut Client) -> Result<(), ClientError> {
-        let not_connected = |client: &Client| ClientError::NotConnected {
-            address: client.address().to_owned(),
-        };
-        if !client.has_unread_rows() && !client.is_connected() {
-            return Err(not_connected(client));
-        }
-        if !self.is_set_up {
-            for sql in self.scope.setup() {
-                match client.uninterrupted(|client| client.query(&sql, &[])) {
-                    // The caller's request was not sent.
-                    Err(error) if error.ends_session() => return Err(not_connected(client)),
-                    restored => drop(restored?),
-                }
-            }
-            self.is_set_up = true;
-        }
-        Ok(())
-    }
-
-    /// Whether a transaction is open. A session for one transaction always counts as in it.
+    /// Whether a transaction is open.
     pub fn in_transaction(&self) -> bool {
-        self.scope.options.is_transaction || self.transaction != TransactionState::None
-    }
-
-    /// Whether the last request began the open transaction.
-    pub(crate) fn has_just_begun(&self) -> bool {
-        self.transaction == TransactionState::Begun
+        self.calls.in_transaction(|| self.wire.in_transaction())
     }
 
     /// Calls `send`, which runs the statements `sql` on `client`.
@@ -121,116 +77,94 @@ impl ClientSession {
         sql: &str,
         send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, RequestFailure> {
-        let was_open = self.in_transaction();
-        let error = match self.set_up(client).and_then(|()| send(client)) {
-            Ok(response) => {
-                self.track_transaction(client, sql, false);
-                self.scope.settings.note_success(sql);
-                return Ok(response);
-            }
-            Err(error) => error,
+        let (was_open, work) = (self.in_transaction(), Work::execute(sql, Vec::new()));
+        let mut attempt = OneAttempt {
+            client,
+            wire: &mut self.wire,
+            session: Destination::Remote(self.generation),
+            is_set_up: &mut self.is_set_up,
+            send: Some(send),
+            response: None,
         };
-        if error.ends_session() {
-            client.disconnect();
-            self.transaction = TransactionState::None;
-            self.is_set_up = false;
-        } else {
-            self.track_transaction(client, sql, true);
-            if let Some(probe) = self.scope.settings.note_failure(sql)
-                && let Ok(batch) = client.uninterrupted(|client| client.query(&probe.sql, &[]))
-            {
-                self.scope.settings.note_probed(&probe, &batch.rows);
-            }
-        }
-        Err(match RequestFailure::of(error, may_commit(sql, was_open)) {
-            RequestFailure::NotExecuted(error) if was_open => RequestFailure::RolledBack(error),
-            RequestFailure::Failed(error) if was_open && !self.in_transaction() => {
-                RequestFailure::RolledBack(error)
-            }
-            failure => failure,
-        })
-    }
-
-    /// Runs work, and returns the leader's reply. The outer error ends the session. `note` gets the
-    /// trailer of the response, and whether the request has succeeded.
-    pub(crate) fn run_work(
-        &mut self,
-        connection: &mut PooledConnection,
-        work: &Work,
-        tag: Option<WriteTag>,
-        note: impl FnOnce(Option<Trailer>, bool),
-    ) -> Result<Result<Reply, Error>, RequestFailure> {
-        let (sql, mut typed) = (sql_of(work), None);
-        let ended = self.run(&mut connection.client, sql, |client| {
-            let ended = client.run_work(work, tag, &connection.interrupter);
-            note(client.take_trailer(), ended.is_ok());
-            // Now, because the requests that follow a failure replace the client's last error.
-            typed = (ended.as_ref().err()).and_then(|error| reply_of(client, error));
-            ended
-        });
-        // A statement with RETURNING has committed when it ends between two rows.
-        Ok(match (ended, typed) {
-            (Ok(QueryEnd::Whole(reply)), _) => Ok(reply),
-            (Ok(QueryEnd::Interrupted), _) if may_return_written(sql) => Err(Error::OutcomeUnknown),
-            (Ok(QueryEnd::Interrupted), _) => Err(Error::interrupted()),
-            (Ok(QueryEnd::TooLarge), _) if may_return_written(sql) => {
-                Err(Error::returned_too_much())
-            }
-            (Ok(QueryEnd::TooLarge), _) => Err(Error::result_too_large()),
-            (Err(_), Some(reply)) => reply,
-            (Err(failure), None) => return Err(failure),
-        })
-    }
-
-    /// Takes the transaction state from the last response. An older server does not report it, and
-    /// is probed if the state may have changed.
-    fn track_transaction(&mut self, client: &mut Client, sql: &str, has_failed: bool) {
-        if self.scope.options.is_transaction {
-            return;
-        }
-        let was_open = self.in_transaction();
-        self.transaction = match client.reported_transaction() {
-            Some(state) => state,
-            None if has_failed || may_change_transaction(sql) => {
-                match (has_transaction(client), was_open && has_failed) {
-                    (false, _) => TransactionState::None,
-                    (true, true) => TransactionState::Open,
-                    (true, false) => TransactionState::Begun,
-                }
-            }
-            None if was_open => TransactionState::Open,
-            None => TransactionState::None,
+        let call = Call::new(&work, false).with_retry(Retry::new(Duration::ZERO, WriteId::None));
+        let result = block_on(self.calls.run(&mut attempt, &work, call));
+        let error = match attempt.response {
+            Some(Ok(response)) => return Ok(response),
+            Some(Err(error)) => error,
+            None => ClientError::NotConnected {
+                address: client.address().to_owned(),
+            },
         };
+        Err(match result {
+            Err(Error::OutcomeUnknown) => RequestFailure::Unknown(error),
+            _ if was_open && !self.in_transaction() => RequestFailure::RolledBack(error),
+            Err(Error::NotLeader { .. }) => RequestFailure::NotExecuted(error),
+            _ => RequestFailure::Failed(error),
+        })
     }
 }
 
-/// The leader's reply that an error stands for. `None` if the session has ended.
-fn reply_of(client: &Client, error: &ClientError) -> Option<Result<Reply, Error>> {
-    if error.ends_session() {
-        return None;
-    }
-    Some(match error {
-        ClientError::Failure { code, .. } if *code == CODE_NOT_COMMITTED => Ok(Reply::NotCommitted),
-        ClientError::Failure { code, .. } if *code == CODE_EXPIRED => Ok(Reply::Expired),
-        ClientError::Failure { code, message } => {
-            let (code, message) = (*code, message.clone());
-            Err(client.typed_error(ClientError::Failure { code, message }))
-        }
-        error => Err(Error::misuse(
-            rusqlite::ffi::SQLITE_ERROR,
-            error.to_string(),
-        )),
-    })
+/// The transport of one request.
+struct OneAttempt<'a, Send, T> {
+    client: &'a mut Client,
+    wire: &'a mut WireSession,
+    session: Destination,
+    is_set_up: &'a mut bool,
+    send: Option<Send>,
+    response: Option<Result<T, ClientError>>,
 }
 
-/// Probes for an open transaction: SQLite rejects a second BEGIN.
-fn has_transaction(client: &mut Client) -> bool {
-    client.uninterrupted(|client| match client.execute("BEGIN DEFERRED", &[]) {
-        Ok(_) => {
-            // If this fails, the connection is lost, and the transaction with it.
-            let _ = client.execute("ROLLBACK", &[]);
-            false
+impl<Send, T> Environment for OneAttempt<'_, Send, T> {
+    fn session(&mut self, _: &Settings) -> Option<Destination> {
+        (*self.is_set_up && self.send.is_some()).then_some(self.session)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+}
+
+impl<Send, T> Transport for OneAttempt<'_, Send, T>
+where
+    Send: FnOnce(&mut Client) -> Result<T, ClientError>,
+{
+    fn write_ids(&self) -> Option<&WriteIds> {
+        None
+    }
+
+    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+        if self.send.is_none() {
+            return Err(Failure::NotExecuted);
         }
-        Err(error) => !error.ends_session(),
-    })
+        match set_up(self.client, &Scope::default().setup(settings)) {
+            Ok(()) => *self.is_set_up = true,
+            Err(error) if error.ends_session() => return Err(Failure::NotExecuted),
+            Err(error) => {
+                let failure = Error::misuse(rusqlite::ffi::SQLITE_ERROR, error.to_string());
+                self.response = Some(Err(error));
+                return Err(Failure::OpenFailed(failure));
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, request: Outgoing<'_>) -> Delivery {
+        let (client, sql) = (&mut *self.client, sql_of(request.work));
+        if request.dispatch.instead.is_some() {
+            return match client.uninterrupted(|client| client.query(sql, &[])) {
+                Ok(rows) => self.wire.replied(client, sql, Ok(Reply::Rows(rows))),
+                Err(error) => self.wire.failed(client, sql, &error, false),
+            };
+        }
+        let is_usable = request.dispatch.to == self.session && client.is_connected();
+        let Some(send) = self.send.take().filter(|_| is_usable) else {
+            return Delivery::Unsent;
+        };
+        match self.response.insert(send(client)) {
+            Ok(_) => self.wire.replied(client, sql, Ok(Reply::Done)),
+            Err(error) => self.wire.failed(client, sql, error, false),
+        }
+    }
+
+    async fn pause(&self, _: Duration) {}
 }

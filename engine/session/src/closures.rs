@@ -15,11 +15,11 @@ use ringlite_sql::direct::Direct;
 use ringlite_sql::settings::Settings;
 
 use crate::cancellation::{CancelOnDrop, Cancellation};
-use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
+use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use crate::read_transaction::ReadTransaction;
 use crate::reads::Need;
-use crate::route::{LEADER_TIMEOUT, Route, WriteId};
+use crate::route::Route;
 use crate::session::Session;
 use crate::transaction::Transaction;
 use crate::workers::{self, Mode};
@@ -73,7 +73,7 @@ impl Session {
         &self,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (settings, mode) = (self.scope.settings.for_transaction(), Mode::Blocking);
+        let (settings, mode) = (self.calls.settings_for_transaction(), Mode::Blocking);
         self.retry(|| {
             if self.runs_closures_locally() {
                 let permit = block_on(self.writers.acquire())?;
@@ -97,7 +97,7 @@ impl Session {
         self: &Arc<Self>,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        let (settings, mut work) = (self.scope.settings.for_transaction(), Some(work));
+        let (settings, mut work) = (self.calls.settings_for_transaction(), Some(work));
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
             let attempted = match self.runs_closures_locally() {
@@ -263,7 +263,7 @@ impl Session {
         cancellation: Option<&Cancellation>,
         work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Attempted<Result<T, E>> {
-        let (readers, settings) = (&self.shard().readers, self.scope.settings.get());
+        let (readers, settings) = (&self.shard().readers, self.calls.settings());
         let id = readers.new_read(self.local.id);
         let stop = || {
             let database = Arc::clone(database);

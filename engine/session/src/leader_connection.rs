@@ -7,7 +7,7 @@ use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::shard::readers::Readers;
 use ringlite_runtime::transport::Transport;
 
-use crate::failure::{Attempted, Failure};
+use crate::machine::{Attempted, Failure};
 
 /// How long to wait for a response from a former leader. After a leadership transfer one comes.
 const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(2);

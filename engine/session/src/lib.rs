@@ -6,12 +6,13 @@
 //! | type | role |
 //! |---|---|
 //! | [`Router`] | the entry point of a node: finds a database's shard |
-//! | [`Route`] | the rule for where a request goes next, and for unknown outcomes |
+//! | [`machine`] | all decisions about a session's calls, without IO |
+//! | [`Route`] | the way to the leader, for a request without a session |
 //! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
-//! | [`ClientSession`] | a session over a connection, for the shell and leaders without links |
+//! | [`ClientSession`] | a session over a connection, for the shell |
 //! | [`ExclusiveSession`] | a session of one asynchronous caller, with or without a node |
 //! | [`NetworkSession`] | a blocking session without a node or threads, which survives a fork |
 //!
@@ -19,29 +20,28 @@
 
 #![forbid(unsafe_code)]
 
+#[macro_use(mutation)]
+extern crate ringlite_raft;
 #[macro_use]
 extern crate ringlite_runtime;
 
 mod administration;
 mod batches;
 mod borrowed_transaction;
+mod calls;
 mod cancellation;
 mod changes;
 mod client_session;
 mod closures;
-mod dropped_calls;
 mod exclusive;
-mod failure;
 mod leader_connection;
 mod linked_client;
 mod local_session;
+pub mod machine;
 mod network_session;
-mod order;
 mod read_transaction;
 mod reads;
-mod recorded_settings;
 mod released;
-mod remote_call;
 mod remote_session;
 mod route;
 mod router;
@@ -49,6 +49,7 @@ mod scope;
 mod session;
 mod shard_client;
 mod transaction;
+mod wire_session;
 mod workers;
 mod write_queue;
 
@@ -65,12 +66,11 @@ pub use changes::{
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use exclusive::ExclusiveSession;
-pub use failure::{Attempted, Failure};
+pub use machine::{Attempted, Failure, RecordedSettings, WriteId, only_disables_foreign_keys};
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;
-pub use recorded_settings::{Probe, RecordedSettings, only_disables_foreign_keys};
-pub use route::{Route, Step, WriteId};
+pub use route::{Route, Step};
 pub use router::Router;
 pub use session::{InterruptHandle, Session};
 pub use shard_client::{BackupStream, ShardClient};

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringlite_node::shard::Shard;
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::pending_requests::{Requester, SessionNotes, SharedReply};
+use ringlite_node::shard::pending_requests::{Replied, Requester, SessionNotes, SharedReply};
 use ringlite_replica::request::{
-    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work, WriteTag,
+    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work,
 };
 use ringlite_replica::{Error, Result};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
@@ -25,20 +25,17 @@ pub(crate) struct LocalSession {
 }
 
 /// A reply that has not been received yet.
-pub(crate) struct PendingReply(pub(crate) flume::Receiver<Result<Reply>>);
+pub(crate) struct PendingReply(pub(crate) flume::Receiver<Replied>);
 
 impl PendingReply {
     /// Waits for the reply. A shard that has stopped drops its requests.
     pub(crate) async fn wait(&self) -> Result<Reply> {
-        self.0.recv_async().await.unwrap_or(Err(Error::Stopped))
+        self.wait_with_state().await.reply
     }
-}
 
-/// The request that runs `work`, at most once if it has a tag.
-pub(crate) fn sql_request(work: Work, tag: Option<WriteTag>) -> Request {
-    match tag {
-        Some(tag) => Request::Write { work, tag },
-        None => Request::Sql(work),
+    pub(crate) async fn wait_with_state(&self) -> Replied {
+        let replied = self.0.recv_async().await;
+        replied.unwrap_or_else(|_| Replied::failed(Error::Stopped))
     }
 }
 
@@ -50,9 +47,17 @@ pub(crate) struct PendingConnection {
 
 impl PendingConnection {
     pub(crate) async fn wait(self) -> Result<(BorrowedConnection, PendingReply)> {
+        let borrowed = self.wait_with_state().await;
+        borrowed.map_err(|replied| replied.reply.err().unwrap_or(Error::Stopped))
+    }
+
+    /// The error is the reply that has come instead of the connection.
+    pub(crate) async fn wait_with_state(
+        self,
+    ) -> std::result::Result<(BorrowedConnection, PendingReply), Replied> {
         match self.connection.recv_async().await {
             Ok(connection) => Ok((connection, self.reply)),
-            Err(_) => Err(self.reply.wait().await.err().unwrap_or(Error::Stopped)),
+            Err(_) => Err(self.reply.wait_with_state().await),
         }
     }
 }

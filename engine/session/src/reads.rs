@@ -15,6 +15,7 @@ use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::starts_as_query;
 
 use crate::closures::Connection;
+use crate::machine::TransactionStatus;
 use crate::session::Session;
 use crate::workers::Mode;
 
@@ -186,7 +187,7 @@ impl Session {
             false => self.remote.has_state(),
         };
         has_state
-            || self.in_transaction()
+            || self.calls.transaction() != TransactionStatus::None
             || !self.scope.attached.is_empty()
             || !starts_as_query(sql)
             || self.read_settings(sql).is_some()
@@ -200,7 +201,7 @@ impl Session {
 
     /// The session's PRAGMAs, if they can change the result of this read.
     fn read_settings(&self, sql: &str) -> Option<Settings> {
-        let settings = self.scope.settings.get();
+        let settings = self.calls.settings();
         let is_relevant = settings != Settings::NONE
             && (settings.for_reads().differs_from_defaults() || !starts_as_query(sql));
         is_relevant.then_some(settings)

@@ -13,12 +13,12 @@ use ringlite_runtime::whole_file::WholeFile;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
-use crate::client_session::RequestFailure;
-use crate::failure::{Attempted, Failure};
 use crate::local_session::LocalSession;
-use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
+use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
+use crate::route::{Route, Step};
 use crate::session::Session;
 use crate::shard_client::ShardClient;
+use crate::wire_session::has_not_run;
 use crate::workers::Mode;
 
 /// The session layer of one node. It does not keep the node running.
@@ -174,12 +174,10 @@ pub(crate) fn on_leader<T>(
 ) -> Result<T> {
     let remote = || -> Attempted<T> {
         let mut leader = shard.dialer.connect()?;
-        remote(&mut leader).map_err(|error| match RequestFailure::of(error, may_commit) {
-            RequestFailure::NotExecuted(_) => Failure::NotExecuted,
-            RequestFailure::Unknown(_) => Error::OutcomeUnknown.into(),
-            RequestFailure::Failed(error) | RequestFailure::RolledBack(error) => {
-                Failure::Final(leader.typed_error(error))
-            }
+        remote(&mut leader).map_err(|error| match error.ends_session() {
+            true if may_commit && !has_not_run(&error) => Error::OutcomeUnknown.into(),
+            true => Failure::NotExecuted,
+            false => Failure::Final(leader.typed_error(error)),
         })
     };
     let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);

@@ -1,37 +1,41 @@
-//! The state of a session that is restored wherever it is opened.
+//! What a session is opened with, wherever that happens.
 
 use ringlite_replica::request::{SessionOptions, Source, Work};
 use ringlite_sql::settings::Settings;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::is_single_read;
 
-use crate::recorded_settings::RecordedSettings;
-
-/// A session's database, attached databases and PRAGMAs. They survive a leader change.
-#[derive(Debug, Default)]
+/// A session's database, attached databases and options.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
     pub(crate) database: String,
     /// Attached under their own names.
     pub(crate) attached: Vec<String>,
     pub(crate) options: SessionOptions,
-    pub(crate) settings: RecordedSettings,
 }
 
 impl Scope {
-    /// The scope of another session on the same databases.
-    pub(crate) fn derive(&self, options: SessionOptions, settings: Settings) -> Self {
+    pub(crate) fn new(database: &str, options: SessionOptions) -> Self {
         Self {
-            database: self.database.clone(),
-            attached: self.attached.clone(),
+            database: database.to_owned(),
+            attached: Vec::new(),
             options,
-            settings: RecordedSettings::new(settings),
         }
     }
 
+    /// The scope of a client without a node. Its plain `BEGIN` does not fail because of later
+    /// writers.
+    pub(crate) fn of_client(database: &str) -> Self {
+        let options = SessionOptions {
+            repeats_reads: true,
+            ..SessionOptions::HANDLE
+        };
+        Self::new(database, options)
+    }
+
     /// The statements to run in a session that was just opened.
-    pub(crate) fn setup(&self) -> Vec<String> {
+    pub(crate) fn setup(&self, settings: &Settings) -> Vec<String> {
         let attach = |name: &String| format!("ATTACH {0} AS {0}", quoted(name));
-        let settings = self.settings.get();
         let pragmas = settings.iter().map(|setting| setting.statement());
         self.attached.iter().map(attach).chain(pragmas).collect()
     }

@@ -14,11 +14,13 @@ use ringlite_node::shard::readers::{ReadDatabase, Readers};
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_raft::LogIndex;
 use ringlite_replica::request::SessionId;
+use ringlite_replica::writes::WriteIds;
 use ringlite_replica::{Error, Result, Status};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
 
 use crate::leader_connection::LeaderDialer;
+use crate::machine;
 use crate::released::ConnectionPool;
 
 /// Chunks of a backup between the shard and their consumer.
@@ -62,6 +64,26 @@ impl ShardClient {
     /// What this node knows about the shard's leader.
     pub fn leadership(&self) -> &Leadership {
         self.readers.leadership()
+    }
+
+    pub(crate) fn leadership_now(&self) -> machine::Leadership {
+        machine::Leadership {
+            is_stopped: self.leadership().is_stopped(),
+            stable_for: self.leadership().stable_for(),
+        }
+    }
+
+    /// Adds the leader to a "not leader" that names none.
+    pub(crate) fn name_leader(&self, error: Error) -> Error {
+        match error {
+            Error::NotLeader { leader: None } => self.leadership().not_leader(),
+            error => error,
+        }
+    }
+
+    /// The source of ids for writes. A sole voter has no successor that could look one up.
+    pub(crate) fn write_ids(&self) -> Option<&WriteIds> {
+        (!self.readers.is_sole_voter()).then(|| self.readers.write_ids())
     }
 
     /// How a request gets to the leader.

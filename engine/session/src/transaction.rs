@@ -3,16 +3,17 @@
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work};
+use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work, WriteTag};
 use ringlite_replica::{Error, Result};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::settings::Settings;
 
-use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
 use crate::lock;
-use crate::route::{LEADER_TIMEOUT, Route, WriteId};
+use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId};
+use crate::route::Route;
 use crate::scope::Scope;
 use crate::session::Session;
 use crate::workers::Mode;
@@ -48,7 +49,7 @@ impl Session {
     /// # Errors
     /// Those of [`Session::run`].
     pub async fn begin(&self, others: &[&str], mode: Mode) -> Result<Transaction> {
-        let settings = self.scope.settings.for_transaction();
+        let settings = self.calls.settings_for_transaction();
         self.begin_write(settings, others, mode).await
     }
 
@@ -75,7 +76,7 @@ impl Session {
 
     /// One attempt to start a read-only transaction on the leader.
     pub(crate) async fn try_begin_read(&self, mode: Mode) -> Attempted<Transaction> {
-        let settings = self.scope.settings.get().for_reads();
+        let settings = self.calls.settings().for_reads();
         self.try_begin(BEGIN_READ, settings, &[], mode).await
     }
 
@@ -91,9 +92,6 @@ impl Session {
             session: self.derive(SessionOptions::TRANSACTION, settings, others),
             is_lost: AtomicBool::new(false),
         };
-        let step = transaction.session.current_step();
-        let step = step.ok_or(Failure::NotExecuted)?;
-        transaction.session.open_at(step, false, mode).await?;
         match transaction.start(sql, mode).await {
             Ok(()) => Ok(transaction),
             Err(Error::NotLeader { .. } | Error::NoDatabaseOpened) => Err(Failure::NotExecuted),
@@ -112,23 +110,27 @@ impl Session {
         if let Some(committed) = route.settle(attempted) {
             return committed;
         }
-        let scope = Scope {
-            database: self.database().to_owned(),
-            options: SessionOptions::HANDLE,
-            ..Scope::default()
-        };
-        let session = Self::new(self.shard(), scope);
+        let scope = Scope::new(self.database(), SessionOptions::HANDLE);
+        let session = Self::new(self.shard(), scope, Settings::NONE);
         let commit = execute("COMMIT");
-        session.follow(&commit, &mut route, mode).await.map(drop)
+        let call = Call::new(&commit, false).with_retry(route.retry);
+        session.run_call(&commit, call, mode).await.map(drop)
     }
 }
 
 impl Transaction {
     async fn start(&self, sql: &str, mode: Mode) -> Result<()> {
-        self.run(execute(sql), mode).await?;
-        let session = &self.session;
-        let is_local = !session.remote.in_transaction() && session.scope.attached.is_empty();
-        if is_local && sql == BEGIN_WRITE && mode == Mode::Blocking {
+        let (session, begin) = (&self.session, execute(sql));
+        // The caller waits for a leader, because it may then run the transaction in another way.
+        let call = Call::new(&begin, false).with_retry(Retry::new(Duration::ZERO, WriteId::None));
+        session.run_call(&begin, call, mode).await?;
+        let place = (session.calls).with(|machine| machine.session_of_transaction());
+        let is_local = matches!(place, Some(Destination::Local(_)));
+        if is_local
+            && session.scope.attached.is_empty()
+            && sql == BEGIN_WRITE
+            && mode == Mode::Blocking
+        {
             // Leadership is confirmed and the snapshot is committed, so no reply before the commit
             // has to wait for the shard.
             let borrowed = session.local.borrow_connection(None).wait().await?;
@@ -151,20 +153,32 @@ impl Transaction {
     /// # Errors
     /// SQLite's, and [`Error::NotLeader`] if a leader change has rolled the transaction back.
     pub async fn run(&self, work: Work, mode: Mode) -> Result<Reply> {
-        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
-        let attempted = self.attempt(work, &mut route, mode).await;
-        let settled = route.settle(attempted);
-        settled.unwrap_or_else(|| Err(self.session.shard().leadership().not_leader()))
+        let reply = match self.run_on_this_thread(&work, || None, mode) {
+            Some(reply) => reply,
+            None => self.session.run(work, mode).await,
+        };
+        if matches!(reply, Err(Error::NotLeader { .. })) {
+            self.is_lost.store(true, Ordering::Relaxed);
+        }
+        reply
     }
 
     /// Commits, and finds out the outcome if the leader fails meanwhile.
     ///
     /// # Errors
-    /// Those of [`Transaction::run`] and [`Route::next`].
+    /// Those of [`Session::run`].
     pub async fn commit(self, mode: Mode) -> Result<()> {
+        let (session, commit) = (&self.session, execute("COMMIT"));
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);
-        let attempted = self.attempt(execute("COMMIT"), &mut route, mode).await;
-        (self.session.finish_commit(attempted.map(drop), route, mode)).await
+        let attempted = match self.run_on_this_thread(&commit, || route.tag(session.shard()), mode)
+        {
+            None => return session.run(commit, mode).await.map(drop),
+            Some(Err(Error::OutcomeUnknown)) => Err(Failure::Unknown {
+                in_transaction: true,
+            }),
+            Some(reply) => reply.map(drop).map_err(Failure::Final),
+        };
+        session.finish_commit(attempted, route, mode).await
     }
 
     /// Rolls back, unless that has already happened.
@@ -178,49 +192,26 @@ impl Transaction {
         }
     }
 
-    /// The only attempt of a request. It never ends with [`Failure::NotExecuted`].
-    async fn attempt(&self, work: Work, route: &mut Route, mode: Mode) -> Attempted<Reply> {
-        let session = &self.session;
-        let attempted = if session.remote.in_transaction() {
-            session.attempt_remotely(None, &work, route, mode).await
-        } else if let Some(attempted) = self.attempt_on_this_thread(&work, route, mode) {
-            attempted.map(Some)
-        } else {
-            session.attempt_locally(None, &work, route, mode).await
-        };
-        match attempted {
-            Ok(Some(reply)) => Ok(reply),
-            Ok(None) | Err(Failure::NotExecuted | Failure::Final(Error::NotLeader { .. })) => {
-                self.is_lost.store(true, Ordering::Relaxed);
-                Err(Failure::Final(session.shard().leadership().not_leader()))
-            }
-            Err(Failure::Unknown { .. }) => Err(Failure::Unknown {
-                in_transaction: true,
-            }),
-            Err(failure) => Err(failure),
-        }
-    }
-
     /// Returns `None` if the connection is not borrowed.
-    fn attempt_on_this_thread(
+    fn run_on_this_thread(
         &self,
         work: &Work,
-        route: &mut Route,
+        tag: impl FnOnce() -> Option<WriteTag>,
         mode: Mode,
-    ) -> Option<Attempted<Reply>> {
+    ) -> Option<Result<Reply>> {
         let mut borrowed = lock(&self.borrowed);
         let (connection, reply) = borrowed.take()?;
         if mode == Mode::Async {
             connection.return_open();
             return None;
         }
-        if let Some(tag) = route.tag(self.session.shard()) {
+        if let Some(tag) = tag() {
             connection.set_tag(tag);
         }
         let result = match connection.run(work.clone()).transpose() {
             // The transaction has ended, and the connection has gone back.
-            None => reply.0.recv().unwrap_or(Err(Error::Stopped)),
-            Some(ran) => match (reply.0.try_recv(), ran) {
+            None => (reply.0.recv()).map_or(Err(Error::Stopped), |replied| replied.reply),
+            Some(ran) => match (reply.0.try_recv().map(|replied| replied.reply), ran) {
                 // The shard replies early if the transaction can no longer commit.
                 (Ok(Err(error)), _) | (_, Err(error)) => Err(error),
                 (_, Ok(outcome)) => {
@@ -233,15 +224,16 @@ impl Transaction {
                 }
             },
         };
-        Some(result.map_err(Failure::from))
+        Some(result.map_err(|error| self.session.shard().name_leader(error)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use futures_lite::future::block_on;
+    use ringlite_node::shard::pending_requests::Replied;
     use ringlite_node::startup::NodeSettings;
-    use ringlite_replica::request::Executed;
+    use ringlite_replica::request::{Executed, TransactionState};
 
     use super::*;
     use crate::router::Router;
@@ -256,7 +248,11 @@ mod tests {
         block_on(transaction.run(execute("CREATE TABLE t (a)"), Mode::Blocking)).unwrap();
         let (respond, response) = flume::bounded(1);
         let executed = Reply::Executed(Executed::default());
-        respond.send(Ok(executed)).unwrap();
+        let replied = Replied {
+            reply: Ok(executed),
+            transaction: TransactionState::None,
+        };
+        respond.send(replied).unwrap();
         drop(respond);
         lock(&transaction.borrowed).as_mut().unwrap().1 = PendingReply(response);
         assert_eq!(block_on(transaction.commit(Mode::Blocking)), Ok(()));

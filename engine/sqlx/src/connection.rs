@@ -115,13 +115,24 @@ impl RingliteConnection {
     /// Runs work that continues if this future is dropped.
     pub(crate) async fn write(&mut self, work: Work) -> Result<Reply, Error> {
         self.queue(Operation::Run(work));
-        self.settle().await
+        let reply = self.settle().await;
+        self.show_to_caller(reply, self.depth)
     }
 
     /// Runs work that is cancelled if this future is dropped.
     pub(crate) async fn read(&mut self, work: Work) -> Result<Reply, Error> {
         drop(self.settle().await);
-        self.session.run(work).await
+        let reply = self.session.run(work).await;
+        self.show_to_caller(reply, self.depth)
+    }
+
+    /// An error reports the loss of a transaction that a `BEGIN` statement has opened. Within
+    /// `depth` of sqlx's own transactions, statements fail until the outermost has ended.
+    fn show_to_caller(&self, reply: Result<Reply, Error>, depth: usize) -> Result<Reply, Error> {
+        if reply.is_err() && depth == 0 {
+            self.session.forget_loss();
+        }
+        reply
     }
 }
 
@@ -151,7 +162,8 @@ impl TransactionManager for RingliteTransactionManager {
     async fn begin(connection: &mut RingliteConnection, sql: Option<SqlStr>) -> Result<(), Error> {
         connection.depth += 1;
         connection.queue(Operation::Begin(connection.depth, sql));
-        connection.settle().await.map(drop)
+        let reply = connection.settle().await;
+        (connection.show_to_caller(reply, connection.depth - 1)).map(drop)
     }
 
     async fn commit(connection: &mut RingliteConnection) -> Result<(), Error> {

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use ringlite_replica::request::{Reply, Work};
+use ringlite_session::machine::transaction_aborted;
 use rusqlite::ffi;
 use sqlx_core::Error;
 use sqlx_core::sql_str::SqlStr;
@@ -17,18 +18,17 @@ pub(crate) struct Session {
     backend: Backend,
     /// The levels that have begun on the leader, and have not been ended.
     levels: AtomicUsize,
-    /// Whether the last successful request left a transaction open.
-    expects_transaction: AtomicBool,
     /// Whether a rollback has failed, so that the pool must not reuse the connection.
     is_broken: AtomicBool,
 }
 
 impl Session {
     pub(crate) fn new(backend: Backend) -> Self {
+        // An operation outlives its caller, who then has not seen its error.
+        backend.session.fail_after_loss();
         Self {
             backend,
             levels: AtomicUsize::new(0),
-            expects_transaction: AtomicBool::new(false),
             is_broken: AtomicBool::new(false),
         }
     }
@@ -37,40 +37,28 @@ impl Session {
         self.backend.session.in_transaction()
     }
 
-    /// Whether an error or a leader change has rolled back the transaction that is still in use.
-    fn has_lost_transaction(&self) -> bool {
-        self.levels.load(Relaxed) > 0
-            && self.expects_transaction.load(Relaxed)
-            && !self.in_transaction()
+    /// Lets statements autocommit again, once the caller knows that its transaction is over.
+    pub(crate) fn forget_loss(&self) {
+        self.backend.session.forget_loss();
     }
 
+    /// Whether the connection can run statements.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let message = if self.is_broken.load(Relaxed) {
-            "a rollback has failed on this connection: use another one"
-        } else if self.has_lost_transaction() {
-            "an earlier error has rolled this transaction back: drop it, and run it again"
-        } else {
-            return Ok(());
-        };
-        let (code, message) = (ffi::SQLITE_ABORT_ROLLBACK, message.to_owned());
-        Err(database_error(ringlite_replica::Error::Sqlite {
-            code,
-            message,
-        }))
+        if self.is_broken.load(Relaxed) {
+            return Err(database_error(ringlite_replica::Error::Sqlite {
+                code: ffi::SQLITE_ABORT_ROLLBACK,
+                message: "a rollback has failed on this connection: use another one".to_owned(),
+            }));
+        }
+        match self.backend.session.is_aborted() {
+            true => Err(database_error(transaction_aborted())),
+            false => Ok(()),
+        }
     }
 
-    /// Runs work, unless it would autocommit although the caller expects a transaction.
     pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
         self.check()?;
-        let reply = self
-            .backend
-            .session
-            .run(work)
-            .await
-            .map_err(database_error)?;
-        self.expects_transaction
-            .store(self.in_transaction(), Relaxed);
-        Ok(reply)
+        (self.backend.session.run(work).await).map_err(database_error)
     }
 
     async fn execute(&self, sql: &str) -> Result<(), Error> {
@@ -119,20 +107,24 @@ impl Session {
 
     /// It succeeds if the level has never begun, or has already ended in any way.
     pub(crate) async fn roll_back(&self, level: usize) -> Result<(), Error> {
-        if self.levels.fetch_min(level - 1, Relaxed) < level || !self.in_transaction() {
+        if self.levels.fetch_min(level - 1, Relaxed) < level {
             return Ok(());
         }
         let sql = match level {
             1 => "ROLLBACK".to_owned(),
             _ => format!("ROLLBACK TO {0}; RELEASE {0}", savepoint(level)),
         };
-        match self.execute(&sql).await {
-            Err(error) if self.in_transaction() => {
-                self.is_broken.store(true, Relaxed);
-                Err(error)
-            }
-            _ => Ok(()),
+        if self.in_transaction()
+            && let Err(error) = self.execute(&sql).await
+            && self.in_transaction()
+        {
+            self.is_broken.store(true, Relaxed);
+            return Err(error);
         }
+        if level == 1 {
+            self.forget_loss();
+        }
+        Ok(())
     }
 }
 

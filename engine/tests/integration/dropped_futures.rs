@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use futures_lite::future::{block_on, poll_once};
-use ringlite::{Database, Error, Function, ReadLevel, Statements};
+use ringlite::{Client, Database, Error, Function, ReadLevel, Statements};
 
 use crate::embedded_cluster::{Cluster, HEARTBEAT, STABLE_ELECTION_TIMEOUT};
 
@@ -269,5 +269,36 @@ fn a_commit_behind_a_dropped_call_is_not_reported_as_a_rollback() {
         database.execute("COMMIT", ()).unwrap();
         drop(insert);
         assert_eq!(count(&database), 1);
+    }
+}
+
+#[test]
+fn no_write_of_a_cancelled_transaction_commits_before_the_caller_has_seen_that() {
+    let fixture = Fixture::start();
+    let leader = fixture.cluster.leader().status().unwrap().leader.unwrap();
+    let mut operator = Client::connect_to(&leader.address).unwrap();
+    for database in fixture.handles() {
+        for dropped in [None, Some("RELEASE s"), Some("INSERT INTO t VALUES (2)")] {
+            let begin = "BEGIN IMMEDIATE; INSERT INTO t VALUES (1); SAVEPOINT s";
+            database.execute(begin, ()).unwrap();
+            operator.stop_writer("app").unwrap();
+            let is_seen = |sql| block_on(poll_once(database.execute_async(sql, ()))).is_some();
+            if dropped.is_some_and(is_seen) {
+                continue;
+            }
+            let mut pipelined = Vec::new();
+            for _ in 0..4 {
+                let mut write = Box::pin(database.execute_async("INSERT INTO t VALUES (3)", ()));
+                // If the first poll returns the error, the caller has seen it.
+                if let Some(result) = block_on(poll_once(&mut write)) {
+                    result.unwrap_err();
+                    break;
+                }
+                pipelined.push(write);
+            }
+            assert!(pipelined.into_iter().all(|write| block_on(write).is_err()));
+            assert!(!database.in_transaction());
+            assert_eq!(count(&database), 0);
+        }
     }
 }

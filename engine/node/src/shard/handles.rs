@@ -79,7 +79,7 @@ impl ShardHandle {
             index,
             reply,
         });
-        let caught_up = caught_up.await?;
+        let caught_up = caught_up.await?.reply;
         if !self.readers.leadership().is_serving() {
             let count = match caught_up {
                 Ok(_) => &self.follower_reads.released,

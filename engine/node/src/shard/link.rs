@@ -18,7 +18,7 @@ use futures_lite::FutureExt as _;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
 use ringlite_runtime::transport::Transport;
-pub use session::{Forwarded, LinkFailure, LinkSession, RunOptions};
+pub use session::{Forwarded, LinkFailure, LinkReply, LinkSession, RunOptions};
 pub use transport::configure_socket;
 
 use super::leadership::Leadership;

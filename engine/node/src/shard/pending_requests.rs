@@ -63,10 +63,29 @@ impl Waiter {
     }
 }
 
+/// A reply for a caller on another thread.
+#[derive(Clone, Debug)]
+pub struct Replied {
+    /// The request's result.
+    pub reply: Result<Reply>,
+    /// The session's transaction after it.
+    pub transaction: TransactionState,
+}
+
+impl Replied {
+    /// The reply to a request that has no session.
+    pub fn failed(error: Error) -> Self {
+        Self {
+            reply: Err(error),
+            transaction: TransactionState::None,
+        }
+    }
+}
+
 /// A caller on another thread.
 pub struct Requester {
     /// Receives the reply.
-    pub reply: flume::Sender<Result<Reply>>,
+    pub reply: flume::Sender<Replied>,
     /// Receives the borrowed connection, if the request is for one.
     pub borrower: Option<flume::Sender<BorrowedConnection>>,
     /// Other callers that wait for the same reply.
@@ -91,8 +110,8 @@ pub struct SharedReply(Mutex<Delivery>);
 
 #[derive(Default)]
 struct Delivery {
-    waiting: Vec<flume::Sender<Result<Reply>>>,
-    reply: Option<Result<Reply>>,
+    waiting: Vec<flume::Sender<Replied>>,
+    reply: Option<Replied>,
     /// Runs when the reply arrives.
     then: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -111,7 +130,7 @@ impl SharedReply {
     }
 
     /// Sends the reply to `waiting`, now or when it arrives.
-    pub fn subscribe(&self, waiting: flume::Sender<Result<Reply>>) {
+    pub fn subscribe(&self, waiting: flume::Sender<Replied>) {
         let mut delivery = self.lock();
         match &delivery.reply {
             // The caller may have left.
@@ -120,7 +139,7 @@ impl SharedReply {
         }
     }
 
-    fn deliver(&self, reply: &Result<Reply>) {
+    fn deliver(&self, reply: &Replied) {
         let mut delivery = self.lock();
         delivery.reply = Some(reply.clone());
         for waiting in delivery.waiting.drain(..) {
@@ -136,7 +155,7 @@ impl SharedReply {
 
 impl Requester {
     /// A caller that only needs the reply.
-    pub fn of(reply: flume::Sender<Result<Reply>>) -> Self {
+    pub fn of(reply: flume::Sender<Replied>) -> Self {
         Self {
             reply,
             borrower: None,
@@ -157,6 +176,7 @@ impl Requester {
                 .in_transaction
                 .store(in_transaction, Ordering::Relaxed);
         }
+        let reply = Replied { reply, transaction };
         if let Some(shared) = self.shared {
             shared.deliver(&reply);
         }

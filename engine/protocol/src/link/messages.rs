@@ -50,6 +50,9 @@ pub struct Run {
     pub tag: Option<WriteTag>,
     /// `None` only opens the session.
     pub work: Option<Work>,
+    /// Whether the caller has issued it in a transaction. Only a leader that has reported
+    /// [`RunStatus::is_guarded`] understands this.
+    pub in_transaction: bool,
 }
 
 /// How to open a session.
@@ -77,6 +80,8 @@ pub struct RunStatus {
     pub has_open_failed: bool,
     /// Whether the session has ended, with its transaction.
     pub has_ended: bool,
+    /// Whether the leader understands [`Run::in_transaction`].
+    pub is_guarded: bool,
     /// A log index that includes all that the request has committed.
     pub index: u64,
 }
@@ -114,6 +119,8 @@ const CONTINUE: u64 = 4;
 const END_QUERY: u64 = 5;
 const PREPARE: u64 = 6;
 const FINALIZE: u64 = 7;
+/// Added to the kind of work.
+const IN_TRANSACTION: u64 = 1 << 8;
 /// In place of a statement's id: SQL text follows.
 const TEXT: u64 = u64::MAX;
 
@@ -152,6 +159,7 @@ impl Run {
     /// The work has too many parameters, or its SQL contains NUL.
     pub fn encode(
         (term, open, tag, work): (u64, Option<&Open>, Option<WriteTag>, Option<&Work>),
+        in_transaction: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         put_u64(out, term);
@@ -164,7 +172,7 @@ impl Run {
             (open.setup.iter()).for_each(|sql| put_blob(out, sql.as_bytes()));
         }
         put_tag(out, tag);
-        put_work(out, work)
+        put_work(out, work, in_transaction)
     }
 
     /// Reads what follows the [`Header`].
@@ -175,11 +183,14 @@ impl Run {
         let reader = &mut BodyReader::new(body);
         let term = reader.u64("the term")?;
         let open = (reader.u64("the flags")? != 0).then(|| read_open(reader));
+        let (open, tag) = (open.transpose()?, read_tag(reader)?);
+        let kind = reader.u64("the work")?;
         Ok(Self {
             term,
-            open: open.transpose()?,
-            tag: read_tag(reader)?,
-            work: read_work(reader)?,
+            open,
+            tag,
+            work: read_work(reader, kind & !IN_TRANSACTION)?,
+            in_transaction: kind & IN_TRANSACTION != 0,
         })
     }
 }
@@ -213,7 +224,7 @@ fn read_tag(reader: &mut BodyReader<'_>) -> Result<Option<WriteTag>, WireError> 
 }
 
 /// Work is a word for its kind, a word for its argument, and for some kinds a source or a text.
-fn put_work(out: &mut Vec<u8>, work: Option<&Work>) -> Result<(), WireError> {
+fn put_work(out: &mut Vec<u8>, work: Option<&Work>, in_transaction: bool) -> Result<(), WireError> {
     let (kind, argument) = match work {
         None => (NO_WORK, 0),
         Some(Work::Execute(_)) => (EXECUTE, 0),
@@ -227,7 +238,7 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>) -> Result<(), WireError> {
         Some(Work::Finalize(statement)) => (FINALIZE, statement.0.into()),
         Some(other) => unreachable!("{other:?} is not forwarded"),
     };
-    put_u64(out, kind);
+    put_u64(out, kind | if in_transaction { IN_TRANSACTION } else { 0 });
     put_u64(out, argument);
     match work {
         Some(Work::Execute(source) | Work::Query { source, .. }) => put_source(out, source)?,
@@ -237,8 +248,8 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn read_work(reader: &mut BodyReader<'_>) -> Result<Option<Work>, WireError> {
-    let (kind, argument) = (reader.u64("the work")?, reader.u64("its argument")?);
+fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, WireError> {
+    let argument = reader.u64("the argument of the work")?;
     let bytes = usize::try_from(argument).unwrap_or(usize::MAX);
     Ok(Some(match kind {
         NO_WORK => return Ok(None),
@@ -308,17 +319,32 @@ impl RunStatus {
             Some(TransactionState::Open) => 2,
             Some(TransactionState::Begun) => 3,
         };
-        let flags = [self.has_state, self.has_open_failed, self.has_ended].map(u8::from);
+        let flags = [
+            self.has_state,
+            self.has_open_failed,
+            self.has_ended,
+            self.is_guarded,
+        ]
+        .map(u8::from);
         let mut out = Vec::with_capacity(128);
-        out.extend([transaction, flags[0], flags[1], flags[2], 0, 0, 0, 0]);
+        out.extend([transaction, flags[0], flags[1], flags[2], flags[3], 0, 0, 0]);
         put_u64(&mut out, self.index);
         out
     }
 
     /// Reads the start of a response. Returns `None` if it is too short.
     pub fn decode(response: &[u8]) -> Option<Self> {
-        let (&[transaction, has_state, has_open_failed, has_ended, ..], rest) =
-            response.split_first_chunk::<WORD_BYTES>()?;
+        let (
+            &[
+                transaction,
+                has_state,
+                has_open_failed,
+                has_ended,
+                is_guarded,
+                ..,
+            ],
+            rest,
+        ) = response.split_first_chunk::<WORD_BYTES>()?;
         Some(Self {
             transaction: match transaction {
                 1 => Some(TransactionState::None),
@@ -329,6 +355,7 @@ impl RunStatus {
             has_state: has_state != 0,
             has_open_failed: has_open_failed != 0,
             has_ended: has_ended != 0,
+            is_guarded: is_guarded != 0,
             index: u64::from_le_bytes(*rest.first_chunk()?),
         })
     }

@@ -198,7 +198,7 @@ fn golden_bytes() {
     }
     .encode();
     let work = Work::execute("x", vec![Value::Integer(5)]);
-    Run::encode((4, None, None, Some(&work)), &mut request).unwrap();
+    Run::encode((4, None, None, Some(&work)), false, &mut request).unwrap();
     let _call = pair.call(request, None);
     let bytes = block_on(pair.follower.output(Vec::new())).unwrap();
     let words = Vec::from_iter(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
@@ -307,14 +307,16 @@ proptest! {
             setup: vec![text.clone(), String::new()],
         });
         let mut bytes = Vec::new();
-        Run::encode((number, open.as_ref(), None, work.as_ref()), &mut bytes).unwrap();
-        prop_assert_eq!(Run::decode(&bytes), Ok(Run { term: number, open, tag: None, work }));
+        Run::encode((number, open.as_ref(), None, work.as_ref()), flag, &mut bytes).unwrap();
+        let run = Run { term: number, open, tag: None, work, in_transaction: flag };
+        prop_assert_eq!(Run::decode(&bytes), Ok(run));
         receive_anything(&bytes[..cut % bytes.len()]);
         let status = RunStatus {
             transaction: flag.then_some(TransactionState::Begun),
             has_state: flag,
             has_open_failed: !flag,
             has_ended: number % 2 == 0,
+            is_guarded: number % 3 == 0,
             index: number,
         };
         prop_assert_eq!(RunStatus::decode(&status.encode()), Some(status));

@@ -8,7 +8,7 @@ use ringlite_replica::Error;
 use ringlite_replica::request::{Account, Batch, BatchUse, Reply, Request, Work};
 
 use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
-use crate::failure::{Attempted, Failure};
+use crate::machine::{Attempted, Failure};
 
 /// A session on this node's shard. It does not follow the leader. Dropping it rolls back its
 /// transaction.

@@ -15,7 +15,7 @@ use ringlite_replica::writes::WriteIds;
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::tls::BlockingStream;
 
-use crate::route::LEADER_TIMEOUT;
+use crate::machine::LEADER_TIMEOUT;
 
 /// Larger than a frame.
 const READ_BYTES: usize = 64 << 10;

@@ -14,8 +14,8 @@ use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
 
 use super::connection::{ClientConnection, Probe};
+use crate::machine::LEADER_TIMEOUT;
 use crate::network_session::connect_error;
-use crate::route::LEADER_TIMEOUT;
 use crate::{lock, workers};
 
 /// A node that does not respond within this time is passed over, until the next round.

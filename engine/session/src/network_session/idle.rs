@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringlite_replica::request::SessionOptions;
 
-use super::{Open, Target};
+use super::socket::Socket;
+use super::target::Target;
 
 const IDLE_MAX: usize = 32;
 const LOCK_ATTEMPTS_MAX: usize = 100;
@@ -12,7 +13,7 @@ const LOCK_ATTEMPTS_MAX: usize = 100;
 struct Idle {
     target: Arc<Target>,
     options: SessionOptions,
-    open: Open,
+    socket: Socket,
 }
 
 /// Oldest first.
@@ -28,20 +29,20 @@ fn lock() -> Option<MutexGuard<'static, Vec<Idle>>> {
     (0..LOCK_ATTEMPTS_MAX).find_map(attempt)
 }
 
-pub(super) fn take(target: &Target, options: SessionOptions) -> Option<Open> {
+pub(super) fn take(target: &Target, options: SessionOptions) -> Option<Socket> {
     loop {
         let mut all = lock()?;
         let fits = |idle: &Idle| *idle.target == *target && idle.options == options;
         let place = all.iter().rposition(fits)?;
-        let Idle { open, .. } = all.remove(place);
+        let Idle { socket, .. } = all.remove(place);
         drop(all);
-        if !open.is_inherited() && open.connection.client.is_connected() {
-            return Some(open);
+        if !socket.is_inherited() && socket.connection.client.is_connected() {
+            return Some(socket);
         }
     }
 }
 
-pub(super) fn keep(target: &Arc<Target>, options: SessionOptions, open: Open) {
+pub(super) fn keep(target: &Arc<Target>, options: SessionOptions, socket: Socket) {
     let Some(mut all) = lock() else {
         return;
     };
@@ -52,6 +53,6 @@ pub(super) fn keep(target: &Arc<Target>, options: SessionOptions, open: Open) {
     all.push(Idle {
         target,
         options,
-        open,
+        socket,
     });
 }

@@ -11,10 +11,10 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_client::Client;
 use ringlite_protocol::PoolId;
 
-use crate::client_session::PooledConnection;
-use crate::failure::Attempted;
 use crate::leader_connection::{LeaderDialer, unreachable_leader};
 use crate::lock;
+use crate::machine::Attempted;
+use crate::wire_session::PooledConnection;
 
 const IDLE_CONNECTIONS_MAX: usize = 64;
 

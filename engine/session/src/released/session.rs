@@ -7,23 +7,24 @@ use ringlite_client::Client;
 use ringlite_client::interrupter::Interrupter;
 use ringlite_protocol::Trailer;
 use ringlite_replica::Error;
-use ringlite_replica::request::{Reply, RequestId, Work, WriteTag};
+use ringlite_replica::request::{Work, WriteTag};
+use ringlite_sql::settings::Settings;
 
 use super::pool::Pool;
-use crate::client_session::{ClientSession, PooledConnection, RequestFailure};
-use crate::failure::{Attempted, Failure};
+use crate::calls::Outgoing;
 use crate::lock;
-use crate::remote_call::RemoteCall;
+use crate::machine::{Attempted, Delivery, Failure};
 use crate::scope::{Scope, is_read};
 use crate::shard_client::ShardClient;
+use crate::wire_session::{PooledConnection, WireSession, set_up};
 use crate::workers::{JobQueue, Mode};
 
-/// A [`RemoteCall`] for another thread.
-struct OwnedCall {
-    id: RequestId,
+/// A request for another thread.
+struct OwnedRequest {
+    number: u64,
     work: Work,
     tag: Option<WriteTag>,
-    needs_tag: bool,
+    in_transaction: bool,
 }
 
 /// Requests run one at a time, in the order of their submission.
@@ -35,11 +36,9 @@ pub(crate) struct PooledSession {
     open: Mutex<Option<OpenSession>>,
     /// Whether the last response left a transaction open.
     in_transaction: AtomicBool,
-    /// Counts the transactions that have ended with their connection.
-    losses: AtomicU64,
-    /// How many of those a caller has learned of. A request that was submitted before that may be
-    /// meant for the lost transaction, and must not run in a new session.
-    reported_losses: AtomicU64,
+    /// The PRAGMAs of the next session.
+    settings: Mutex<Settings>,
+    requests: AtomicU64,
     /// Whether the session may differ from a new one, as of the last response.
     has_state: AtomicBool,
     running: Mutex<Running>,
@@ -49,7 +48,7 @@ pub(crate) struct PooledSession {
 #[derive(Default)]
 struct Running {
     interrupter: Option<Arc<Interrupter>>,
-    request: Option<RequestId>,
+    request: Option<u64>,
     is_cancelled: bool,
 }
 
@@ -59,9 +58,9 @@ struct OpenSession {
     number: u64,
     /// Kept between requests only during a transaction, or if the leader knows no pools.
     connection: Option<PooledConnection>,
-    state: ClientSession,
+    state: WireSession,
     /// The request that began the open transaction.
-    begun_by: Option<RequestId>,
+    begun_by: Option<u64>,
 }
 
 impl Drop for OpenSession {
@@ -81,8 +80,8 @@ impl PooledSession {
             jobs: JobQueue::default(),
             open: Mutex::default(),
             in_transaction: AtomicBool::new(false),
-            losses: AtomicU64::new(0),
-            reported_losses: AtomicU64::new(0),
+            settings: Mutex::default(),
+            requests: AtomicU64::new(0),
             has_state: AtomicBool::new(false),
             running: Mutex::default(),
         })
@@ -90,56 +89,43 @@ impl PooledSession {
 
     pub(crate) fn in_transaction(&self) -> bool {
         self.in_transaction.load(Ordering::Relaxed)
-            || self.losses.load(Ordering::Relaxed) != self.reported_losses.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_state(&self) -> bool {
         self.has_state.load(Ordering::Relaxed)
     }
 
-    /// Opens the database on the leader.
-    pub(crate) async fn open(self: &Arc<Self>, create: bool, mode: Mode) -> Attempted<()> {
-        self.with_session(mode, move |this, open| this.prepare(open, create).map(drop))
-            .await
+    pub(crate) fn set_settings(&self, settings: &Settings) {
+        *lock(&self.settings) = *settings;
     }
 
-    pub(crate) async fn run(
-        self: &Arc<Self>,
-        call: RemoteCall<'_>,
-        mode: Mode,
-    ) -> Attempted<Reply> {
+    /// Opens the database on the leader, and creates it if it does not exist.
+    pub(crate) async fn create(self: &Arc<Self>, mode: Mode) -> Attempted<()> {
+        let created = self.with_session(mode, |this, open| this.prepare(open, true).map(drop));
+        created.await.map_err(Failure::Final)?
+    }
+
+    /// See [`Transport::send`](crate::calls::Transport::send).
+    pub(crate) async fn send(self: &Arc<Self>, request: Outgoing<'_>, mode: Mode) -> Delivery {
+        let request = OwnedRequest {
+            number: self.requests.fetch_add(1, Ordering::Relaxed),
+            work: request.work.clone(),
+            tag: request.tag,
+            in_transaction: request.dispatch.in_transaction,
+        };
         let mut awaited = Awaited {
             session: Some(self),
-            request: call.id,
-            is_read: is_read(call.work),
+            request: request.number,
+            is_read: is_read(&request.work),
         };
-        let call = OwnedCall {
-            id: call.id,
-            work: call.work.clone(),
-            tag: call.tag,
-            needs_tag: call.needs_tag,
-        };
-        let known_losses = self.reported_losses.load(Ordering::Relaxed);
-        let job = move |this: &Self, open: &mut Option<OpenSession>| {
-            let attempted = match this.losses.load(Ordering::Relaxed) == known_losses {
-                true => this.attempt(open, &call),
-                false => Err(this.rolled_back()),
-            };
-            Ok((attempted, this.losses.load(Ordering::Relaxed)))
-        };
-        let ended = self.with_session(mode, job).await;
+        let delivery = self.with_session(mode, move |this, open| this.attempt(open, &request));
+        let delivery = delivery.await;
         awaited.session = None;
-        let (attempted, losses) = ended?;
-        self.reported_losses.fetch_max(losses, Ordering::Relaxed);
-        attempted
-    }
-
-    fn rolled_back(&self) -> Failure {
-        Failure::Final(self.shard.leadership().not_leader())
+        delivery.unwrap_or_else(Delivery::rejected)
     }
 
     /// Rolls back the transaction that `request` began, because its caller has left.
-    fn abandon(self: &Arc<Self>, request: RequestId) {
+    fn abandon(self: &Arc<Self>, request: u64) {
         let this = Arc::clone(self);
         self.jobs.submit(Mode::Async, move || {
             let mut open = lock(&this.open);
@@ -169,13 +155,13 @@ impl PooledSession {
     async fn with_session<T: Send + 'static>(
         self: &Arc<Self>,
         mode: Mode,
-        job: impl FnOnce(&Self, &mut Option<OpenSession>) -> Attempted<T> + Send + 'static,
-    ) -> Attempted<T> {
+        job: impl FnOnce(&Self, &mut Option<OpenSession>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
         let this = Arc::clone(self);
         let job = move || {
             let _logs = this.shard.cores.logs();
             let mut open = lock(&this.open);
-            let attempted = job(&this, &mut open);
+            let result = job(&this, &mut open);
             let in_transaction = open.as_ref().is_some_and(|at| at.state.in_transaction());
             this.in_transaction.store(in_transaction, Ordering::Relaxed);
             if let Some(open) = open.as_mut().filter(|open| open.pool.id.is_some())
@@ -183,9 +169,9 @@ impl PooledSession {
             {
                 open.pool.put_back(connection);
             }
-            attempted
+            result
         };
-        self.jobs.run(mode, job).await.map_err(Failure::Final)?
+        self.jobs.run(mode, job).await
     }
 
     /// Returns the session on the current leader, with a connection. Opens one if necessary.
@@ -225,15 +211,15 @@ impl PooledSession {
             pool,
             number: self.shard.new_session_id().0,
             connection: None,
-            state: ClientSession::new(Arc::clone(&self.scope)),
+            state: WireSession::new(self.scope.options.is_transaction),
             begun_by: None,
         };
-        let mut state = std::mem::take(&mut open.state);
+        let setup = self.scope.setup(&lock(&self.settings));
         let client = self.connect(&mut open)?;
         let (options, database) = (self.scope.options, &self.scope.database);
         let opened = client.uninterrupted(|client| client.open_for(options, database, create));
-        match opened.and_then(|()| state.set_up(client)) {
-            Ok(()) => open.state = state,
+        match opened.and_then(|()| set_up(client, &setup)) {
+            Ok(()) => {}
             Err(error) if error.ends_session() => {
                 client.disconnect();
                 return Err(Failure::NotExecuted);
@@ -243,41 +229,40 @@ impl PooledSession {
         Ok(open)
     }
 
-    fn attempt(&self, slot: &mut Option<OpenSession>, call: &OwnedCall) -> Attempted<Reply> {
-        if self.scope.options.is_transaction && slot.is_none() {
-            return Err(self.rolled_back());
+    fn attempt(&self, slot: &mut Option<OpenSession>, request: &OwnedRequest) -> Delivery {
+        if request.in_transaction && slot.is_none() {
+            return Delivery::Unsent;
         }
-        let open = self.prepare(slot, false)?;
-        let has_ids = open.pool.id.is_some();
-        if call.needs_tag && !has_ids {
-            return Err(Failure::Final(Error::OutcomeUnknown));
-        }
-        let in_transaction = open.state.in_transaction();
-        let failure = match self.send(open, call) {
-            Ok(Ok(reply)) => return Ok(reply),
-            // The caller takes its transaction to be over, but the leader still has it open.
-            Ok(Err(Error::OutcomeUnknown)) if open.state.in_transaction() => {
-                Failure::Final(Error::OutcomeUnknown)
+        let open = match self.prepare(slot, false) {
+            Ok(open) => open,
+            Err(Failure::OpenFailed(error) | Failure::Final(error)) => {
+                return Delivery::OpenFailed(error);
             }
-            // After some rows, these have another code on the wire.
-            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)) if in_transaction => {
-                self.rolled_back()
-            }
-            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened))
-            | Err(RequestFailure::NotExecuted(_)) => Failure::NotExecuted,
-            Ok(Err(error)) => return Err(Failure::Final(error)),
-            Err(RequestFailure::Unknown(error)) => {
-                debug!("no response from the leader: {error}");
-                match has_ids {
-                    true => Failure::Unknown { in_transaction },
-                    false => Failure::Final(Error::OutcomeUnknown),
-                }
-            }
-            Err(RequestFailure::RolledBack(_) | RequestFailure::Failed(_)) => self.rolled_back(),
+            Err(_) => return Delivery::Unsent,
         };
-        *slot = None;
-        (self.losses).fetch_add(u64::from(in_transaction), Ordering::Relaxed);
-        Err(failure)
+        let tag = request.tag.filter(|_| open.pool.id.is_some());
+        if tag.is_none() && request.tag.is_some_and(|tag| tag.is_retry()) {
+            return Delivery::rejected(Error::OutcomeUnknown);
+        }
+        let Some(connection) = &mut open.connection else {
+            unreachable!("a prepared session has a connection");
+        };
+        {
+            let mut running = lock(&self.running);
+            if running.is_cancelled {
+                return Delivery::rejected(Error::interrupted());
+            }
+            running.request = Some(request.number);
+            running.interrupter = Some(Arc::clone(&connection.interrupter));
+        }
+        let note = |trailer, has_succeeded| self.note_trailer(trailer, has_succeeded);
+        let delivery = open.state.run(connection, (&request.work, tag), note);
+        lock(&self.running).interrupter = None;
+        if open.state.has_just_begun() {
+            open.begun_by = Some(request.number);
+        }
+        slot.take_if(|open| open.state.has_ended());
+        delivery
     }
 
     fn note_trailer(&self, trailer: Option<Trailer>, has_succeeded: bool) {
@@ -289,38 +274,12 @@ impl PooledSession {
             self.has_state.store(has_state, Ordering::Relaxed);
         }
     }
-
-    /// Runs the call on the session's connection. The outer error ends the session.
-    fn send(
-        &self,
-        open: &mut OpenSession,
-        call: &OwnedCall,
-    ) -> Result<Result<Reply, Error>, RequestFailure> {
-        let Some(connection) = &mut open.connection else {
-            unreachable!("a prepared session has a connection");
-        };
-        {
-            let mut running = lock(&self.running);
-            if running.is_cancelled {
-                return Ok(Err(Error::interrupted()));
-            }
-            running.request = Some(call.id);
-            running.interrupter = Some(Arc::clone(&connection.interrupter));
-        }
-        let note = |trailer, has_succeeded| self.note_trailer(trailer, has_succeeded);
-        let ended = open.state.run_work(connection, &call.work, call.tag, note);
-        lock(&self.running).interrupter = None;
-        if open.state.has_just_begun() {
-            open.begun_by = Some(call.id);
-        }
-        ended
-    }
 }
 
 /// Cancels a read whose future is dropped, or rolls back the transaction that a request has begun.
 struct Awaited<'a> {
     session: Option<&'a Arc<PooledSession>>,
-    request: RequestId,
+    request: u64,
     is_read: bool,
 }
 

@@ -21,11 +21,13 @@ use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, NodeAddress, Result};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
+use ringlite_sql::settings::Settings;
 
-use crate::order::Destination;
-use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
+use crate::calls::{Outgoing, Transport as _};
+use crate::machine::{Delivery, Destination, Dispatch};
 use crate::scope::Scope;
 use crate::session::Session;
+use crate::session::transport::ViaNode;
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;
 
@@ -150,13 +152,9 @@ impl ForwardedSession {
             scope.spawn(|| assert!(shard.pool.current().unwrap().id.is_none()));
             Leader::reject_pools(listener)
         });
-        let scope = Scope {
-            database: DATABASE.to_owned(),
-            options: SessionOptions::HANDLE,
-            ..Scope::default()
-        };
+        let scope = Scope::new(DATABASE, SessionOptions::HANDLE);
         Self {
-            session: Session::new(&shard, scope),
+            session: Session::new(&shard, scope, Settings::NONE),
             _control: control,
             _running: running,
         }
@@ -168,8 +166,7 @@ impl ForwardedSession {
 
     fn opens(&self) -> Call<'_> {
         started(Box::pin(async {
-            let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
-            self.session.open(true, &mut route, Mode::Async).await?;
+            self.session.create(Mode::Async).await?;
             Ok(Reply::Opened)
         }))
     }
@@ -311,7 +308,7 @@ fn a_transaction_that_nobody_has_heard_of_ends_with_its_connection() {
         leader.next();
         if is_there {
             leader.answer_with(TransactionState::Begun, &[DONE]);
-            while !session.session.in_transaction() {
+            while !session.session.remote.in_transaction() {
                 thread::yield_now();
             }
             drop(unheard);
@@ -535,8 +532,9 @@ fn statements_of_a_transaction_are_not_sent_after_its_connection_is_lost() {
         listener.set_nonblocking(true).unwrap();
         thread::sleep(SILENCE);
         assert!(listener.accept().is_err(), "it has opened another session");
-        assert!(matches!(block_on(next), Err(Error::NotLeader { .. })));
-        drop(in_flight);
+        for call in in_flight.into_iter().chain([next]) {
+            assert!(matches!(block_on(call), Err(Error::NotLeader { .. })));
+        }
     }
 }
 
@@ -546,16 +544,16 @@ fn a_call_is_not_sent_to_a_session_that_has_replaced_its_destination() {
     let listener = listen();
     let (forwarded, mut leader) = ForwardedSession::opened(&listener);
     let (session, work) = (&forwarded.session, Work::query("SELECT 1", Vec::new()));
-    let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
-
-    let other = Some(Destination::Remote(u64::MAX));
-    let attempt = session.attempt_remotely(other, &work, &mut route, Mode::Async);
-    assert!(matches!(block_on(poll_once(attempt)), Some(Ok(None))));
+    let mode = Mode::Async;
+    for to in [Destination::Remote(u64::MAX), Destination::Local(0)] {
+        let dispatch = &Dispatch::outside_transaction(to, None);
+        let (work, tag, mut transport) = (&work, None, ViaNode { session, mode });
+        let sent = transport.send(Outgoing {
+            dispatch,
+            work,
+            tag,
+        });
+        assert!(matches!(block_on(poll_once(sent)), Some(Delivery::Unsent)));
+    }
     assert!(leader.is_silent());
-
-    let before_open = Some(Destination::Local(0));
-    let open = session.open_at(Step::Local, false, Mode::Async);
-    drop(block_on(poll_once(open)));
-    let attempt = session.attempt_locally(before_open, &work, &mut route, Mode::Async);
-    assert!(matches!(block_on(poll_once(attempt)), Some(Ok(None))));
 }

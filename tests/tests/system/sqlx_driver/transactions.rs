@@ -55,6 +55,22 @@ fn savepoints_nest_and_a_dropped_transaction_releases_the_lock() {
 }
 
 #[test]
+fn a_rollback_that_only_a_dropped_write_has_seen_is_reported_to_the_next_statement() {
+    in_both_modes(async |url| {
+        let pool = single(url).await;
+        let mut connection = pool.acquire().await.unwrap();
+        connection.execute("BEGIN").await.unwrap();
+        insert(&mut connection, 1).await.unwrap();
+        if abandon_after(1, insert(&mut connection, 1)).await.is_none() {
+            insert(&mut connection, 2).await.unwrap_err();
+        }
+        insert(&mut connection, 3).await.unwrap();
+        drop(connection);
+        assert_eq!(numbers(&pool).await, [3]);
+    });
+}
+
+#[test]
 fn nothing_commits_after_an_error_has_rolled_the_transaction_back() {
     in_both_modes(async |url| {
         let pool = single(url).await;

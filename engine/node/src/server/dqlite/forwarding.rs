@@ -41,7 +41,7 @@ impl ClientConnection {
         let sent = convert(bytes, move || sender.send(work.as_ref(), options)).await;
         let reply = async { sent?.reply(&cores).await };
         let (reply, is_interrupted) = self.interruptible(reply, || session.interrupt()).await?;
-        let (reply, has_ended) = match reply {
+        let (reply, has_ended) = match reply.map(|response| response.reply) {
             Ok(Err(error)) => {
                 let has_ended = error.ends_session() || matches!(error, Error::DatabaseGone { .. });
                 (Err(error), has_ended)

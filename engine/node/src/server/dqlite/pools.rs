@@ -1,5 +1,5 @@
-//! Starts the links of followers and clients, and runs the pooled sessions of older followers.
-//! See [`PoolRequest`].
+//! Starts the links of followers and clients, takes the write ids of clients, and runs the pooled
+//! sessions of older followers. See [`PoolRequest`].
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -56,6 +56,17 @@ impl ClientConnection {
     ) -> std::io::Result<Option<Ended>> {
         let is_open = matches!(request, PoolRequest::Open(_));
         let served = match request {
+            PoolRequest::LogPosition => {
+                return self.write(self.log_position()).await.map(|()| None);
+            }
+            // A key could reveal the result of another user's write. Other ids are random.
+            PoolRequest::Tag(tag) if tag.id().is_key() || self.forwarding.is_some() => {
+                Err(protocol_error("the session does not take this write id"))
+            }
+            PoolRequest::Tag(tag) => {
+                self.pool.tag = Some(tag);
+                Ok(())
+            }
             _ if self.is_open || self.home.is_some() || self.restores.is_some() => {
                 Err(protocol_error("the connection already has a session"))
             }
@@ -107,16 +118,21 @@ impl ClientConnection {
 
     /// A client has no log, so the response gives it what its write ids need.
     async fn serve_client_link(&mut self) -> std::io::Result<Option<Ended>> {
-        let raft = self.shard.with_replica(Replica::consensus);
-        if !raft.serving {
-            let response = Response::failure(FailureCode::NotLeader, "not leader");
-            return self.write(response).await.map(|()| None);
+        match self.log_position() {
+            position @ Response::Result { .. } => self.serve_link(None, position).await,
+            failure => self.write(failure).await.map(|()| None),
         }
-        let position = Response::Result {
-            last_insert_rowid: raft.term.0.cast_signed(),
-            changes: raft.commit.0,
-        };
-        self.serve_link(None, position).await
+    }
+
+    fn log_position(&self) -> Response {
+        let raft = self.shard.with_replica(Replica::consensus);
+        match raft.serving {
+            true => Response::Result {
+                last_insert_rowid: raft.term.0.cast_signed(),
+                changes: raft.commit.0,
+            },
+            false => Response::failure(FailureCode::NotLeader, "not leader"),
+        }
     }
 
     /// Turns the connection into a link. A node that is held below the level of links behaves like

@@ -231,6 +231,7 @@ impl ClientConnection {
             | Request::Query { .. }
             | Request::QuerySql { .. }
             | Request::Finalize { .. }
+            | Request::Pool(PoolRequest::LogPosition | PoolRequest::Tag(_))
             | Request::Interrupt { .. } => at_home,
             // These continue a restore.
             Request::RestoreChunk { .. } | Request::FinishRestore => {

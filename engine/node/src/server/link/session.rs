@@ -298,12 +298,8 @@ impl Session {
                 },
             };
         }
-        let request = match (run.tag, work) {
-            (Some(tag), work @ (Work::Execute(_) | Work::Query { .. })) => {
-                Request::Write { work, tag }
-            }
-            (_, work) => Request::Sql(work),
-        };
+        let tag = (run.tag).filter(|_| matches!(work, Work::Execute(_) | Work::Query { .. }));
+        let request = Request::run(work, tag, run.in_transaction);
         let id = self.request_id(serial);
         Ok(Some(Submitted {
             pending: self.send_to_shard(id, request, Term(run.term)),
@@ -380,6 +376,7 @@ impl Session {
             has_state: shard.with_sql(|sql| sql.has_state(self.id)),
             has_open_failed: false,
             has_ended,
+            is_guarded: true,
             index: (shard.handle().positions.newest()).map_or(0, |position| position.index()),
         }
     }

@@ -23,7 +23,6 @@ pub struct LinkSession {
     number: u64,
     /// Locked while a request is queued, so that requests leave in the order of their serials.
     sending: Mutex<Sending>,
-    /// Each request that has no response yet holds a clone.
     reported: Arc<Reported>,
 }
 
@@ -53,6 +52,8 @@ struct SessionState {
 pub struct RunOptions {
     /// Makes it run at most once.
     pub tag: Option<WriteTag>,
+    /// See [`Run::in_transaction`].
+    pub in_transaction: bool,
     /// Whether dropping the [`Forwarded`] cancels it. Otherwise it continues.
     pub is_read: bool,
     /// How long it waits for a former leader.
@@ -78,8 +79,14 @@ pub struct Forwarded {
     connection: Arc<dyn LinkEnd>,
     /// Its number in the session.
     pub serial: u64,
-    /// Whether all earlier requests had their responses when it was sent.
-    pub is_alone: bool,
+}
+
+/// The leader's response to a request.
+pub struct LinkReply {
+    /// The request's result.
+    pub reply: Result<Reply, Error>,
+    /// The session's state after it.
+    pub status: RunStatus,
 }
 
 impl LinkSession {
@@ -113,11 +120,6 @@ impl LinkSession {
         self.state().has_state
     }
 
-    /// Whether all its requests have their responses.
-    pub fn is_idle(&self) -> bool {
-        Arc::strong_count(&self.reported) == 1
-    }
-
     /// Queues a request. Without `work`, it only opens the session.
     ///
     /// # Errors
@@ -130,6 +132,7 @@ impl LinkSession {
         let term = self.connection.term();
         Run::encode(
             (term, sending.open.as_ref(), options.tag, work),
+            options.in_transaction,
             &mut request,
         )
         .map_err(|error| invalid(ffi::SQLITE_ERROR, error.to_string()))?;
@@ -140,7 +143,6 @@ impl LinkSession {
             );
             return Err(invalid(ffi::SQLITE_TOOBIG, what));
         }
-        let is_alone = self.is_idle();
         let options = CallOptions {
             lane: Some(self.number),
             patience: options.patience,
@@ -155,7 +157,6 @@ impl LinkSession {
             call,
             connection: Arc::clone(&self.connection),
             serial,
-            is_alone,
         })
     }
 
@@ -225,7 +226,7 @@ impl Forwarded {
     ///
     /// # Errors
     /// There is none.
-    pub async fn reply(&self, cores: &WorkerCores) -> Result<Result<Reply, Error>, LinkFailure> {
+    pub async fn reply(&self, cores: &WorkerCores) -> Result<LinkReply, LinkFailure> {
         let (mut chunks, mut bytes) = (Vec::<Bytes>::with_capacity(2), 0);
         let broken = |broken| failure_of(&*self.connection, broken);
         while let Some(chunk) = self.call.next_chunk().await.map_err(broken)? {
@@ -251,7 +252,7 @@ impl Forwarded {
         }
         match decoded {
             (status, Err(error)) if status.has_open_failed => Err(LinkFailure::OpenFailed(error)),
-            (_, reply) => Ok(reply),
+            (status, reply) => Ok(LinkReply { reply, status }),
         }
     }
 }

@@ -2,82 +2,56 @@
 //!
 //! It is derived from the SQL text, so that it works with leaders of every release.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
-
 use ringlite_replica::rows::Value;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
 use ringlite_sql::settings::{Setting, Settings};
 
-/// The settings of a session, shared by the threads that use it.
+/// The settings of a session.
 #[derive(Debug, Default)]
-pub struct RecordedSettings {
-    /// Spares the lock in sessions that have none.
-    has_any: AtomicBool,
-    settings: Mutex<Settings>,
-}
+pub struct RecordedSettings(Settings);
 
 /// A query that finds out which PRAGMAs of a failed script have taken effect.
+#[derive(Debug)]
 pub struct Probe {
-    pub(crate) sql: String,
+    pub(super) sql: String,
     candidates: Vec<Setting>,
 }
 
 impl RecordedSettings {
-    pub(crate) fn new(settings: Settings) -> Self {
-        Self {
-            has_any: AtomicBool::new(settings != Settings::NONE),
-            settings: Mutex::new(settings),
-        }
+    pub(super) fn new(settings: Settings) -> Self {
+        Self(settings)
     }
 
-    /// Changes the settings, and returns the previous ones.
-    fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
-        let mut settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
-        let previous = *settings;
-        change(&mut settings);
-        let has_any = *settings != Settings::NONE;
-        self.has_any.store(has_any, Ordering::Release);
-        previous
-    }
-
-    pub(crate) fn get(&self) -> Settings {
-        match self.has_any.load(Ordering::Acquire) {
-            true => self.change(|_| ()),
-            false => Settings::NONE,
-        }
+    pub(super) fn get(&self) -> &Settings {
+        &self.0
     }
 
     /// The settings for the next transaction, which uses up the transient ones.
-    pub(crate) fn for_transaction(&self) -> Settings {
-        match self.has_any.load(Ordering::Acquire) {
-            true => self.change(Settings::forget_transient),
-            false => Settings::NONE,
-        }
+    pub(super) fn for_transaction(&mut self) -> Settings {
+        let settings = self.0;
+        self.0.forget_transient();
+        settings
     }
 
     /// All of these statements have succeeded.
-    pub fn note_success(&self, sql: &str) {
+    pub fn note_success(&mut self, sql: &str) {
         if !mentions_pragma(sql) {
-            self.for_transaction();
-            return;
+            return self.0.forget_transient();
         }
-        self.change(|settings| {
-            for statement in statements(sql) {
-                match statement {
-                    Parsed::Setting(setting) => settings.set(setting),
-                    Parsed::OtherPragma => {}
-                    Parsed::Other => settings.forget_transient(),
-                }
+        for statement in statements(sql) {
+            match statement {
+                Parsed::Setting(setting) => self.0.set(setting),
+                Parsed::OtherPragma => {}
+                Parsed::Other => self.0.forget_transient(),
             }
-        });
+        }
     }
 
     /// One of these statements has failed, and the session continues. If there is a probe, its row
     /// goes to `note_probed`.
-    pub fn note_failure(&self, sql: &str) -> Option<Probe> {
+    pub fn note_failure(&mut self, sql: &str) -> Option<Probe> {
         let known = self.for_transaction();
         if !mentions_pragma(sql) {
             return None;
@@ -102,10 +76,10 @@ impl RecordedSettings {
         })
     }
 
-    pub(crate) fn note_probed(&self, probe: &Probe, rows: &[Vec<Value>]) {
+    pub(super) fn note_probed(&mut self, probe: &Probe, rows: &[Vec<Value>]) {
         let results = probe.candidates.iter().zip(rows.iter().flatten());
         let in_effect = results.filter(|(_, result)| **result == Value::Integer(1));
-        self.change(|settings| in_effect.for_each(|(setting, _)| settings.set(*setting)));
+        in_effect.for_each(|(setting, _)| self.0.set(*setting));
     }
 }
 
@@ -195,7 +169,7 @@ mod tests {
             let script: String = pragmas.iter().map(text).collect();
             let connection = rusqlite::Connection::open_in_memory().unwrap();
             connection.execute_batch(&script).unwrap();
-            let recorded = RecordedSettings::default();
+            let mut recorded = RecordedSettings::default();
             recorded.note_success(&format!("{script} SELECT 'x; PRAGMA count_changes = 1'"));
             let is_setting = |parsed| matches!(parsed, Parsed::Setting(_));
             prop_assert!(statements(&script).all(is_setting));
@@ -208,7 +182,7 @@ mod tests {
 
         #[test]
         fn any_text_is_accepted(text in "(pragma|[ ;=(.'\"\\[ä+-]|query_only|1){0,12}") {
-            let recorded = RecordedSettings::default();
+            let mut recorded = RecordedSettings::default();
             recorded.note_success(&text);
             recorded.note_failure(&text);
         }

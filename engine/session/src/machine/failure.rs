@@ -1,7 +1,6 @@
 //! The outcome of one attempt of a request.
 
 use ringlite_replica::Error;
-use ringlite_replica::request::Work;
 use rusqlite::ffi;
 
 /// Why an attempt has no result.
@@ -59,15 +58,6 @@ impl From<Error> for Failure {
             },
             error => Self::Final(error),
         }
-    }
-}
-
-/// A query's rows end with its session. A request for more of them may reach a new session after a
-/// leader change, which has no query.
-pub(crate) fn explain_lost_query(work: &Work, error: Error) -> Error {
-    match *work == Work::Continue && error.code() == ffi::SQLITE_MISUSE {
-        true => Error::NotLeader { leader: None },
-        false => error,
     }
 }
 

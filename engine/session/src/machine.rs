@@ -1,0 +1,463 @@
+//! The client's state machine. It decides, without IO, when a call is sent, whether it is retried,
+//! what a lost transaction means for other calls, and which PRAGMAs a new session gets.
+//!
+//! Every front end drives it with its own transport, and so does the simulator:
+//!
+//! 1. [`ClientMachine::issue`] a call when its caller makes it.
+//! 2. Perform the [`Action`]s of [`ClientMachine::next`], and report their results, until one is
+//!    [`Action::Return`]. The caller must get that result, since it now counts as seen.
+//! 3. If the caller leaves before that, [`ClientMachine::abandon`] the call.
+//!
+//! The machine knows the transaction as the *caller* has seen it. A call that is issued in one goes
+//! only to the session that has it, and is marked, so that the leader rejects it if the transaction
+//! has been lost. An error that only a dropped call has received therefore changes nothing.
+
+mod call;
+mod failure;
+mod order;
+mod retry;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod transaction;
+
+use std::time::{Duration, Instant};
+
+use ringlite_replica::request::{Executed, Reply, TransactionState, Work};
+use ringlite_replica::rows::RowBatch;
+use ringlite_replica::{Error, Result};
+use ringlite_sql::settings::Settings;
+use rusqlite::ffi;
+
+pub use self::call::{Action, Call, Delivery, Destination, Dispatch};
+use self::call::{Conclusion, FollowUp, Stage};
+pub use self::failure::{Attempted, Failure};
+use self::order::{CallOrder, Follows};
+use self::retry::PAUSE_MAX;
+pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
+pub use self::settings::{RecordedSettings, only_disables_foreign_keys};
+pub use self::transaction::{AfterLoss, TransactionStatus};
+use self::transaction::{Member, Transaction, View};
+
+/// How long a call waits for earlier ones that are in flight. Their futures may never be polled
+/// again, so there has to be a limit.
+const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What the machine needs to know from its transport. None of it may block.
+pub trait Environment {
+    /// The session that can take a request now, if there is one. A new one gets `settings`.
+    fn session(&mut self, settings: &Settings) -> Option<Destination>;
+
+    /// The time. It is needed only when a call has to wait.
+    fn now(&self) -> Instant;
+
+    /// What is known about the leader.
+    fn leadership(&self) -> Leadership {
+        Leadership::default()
+    }
+}
+
+/// The calls of one session, across the leaders that serve it.
+#[derive(Debug, Default)]
+pub struct ClientMachine {
+    order: CallOrder,
+    view: View,
+    after_loss: AfterLoss,
+    settings: RecordedSettings,
+    /// The calls below this number are interrupted.
+    interrupted_below: u64,
+}
+
+impl ClientMachine {
+    /// A session that starts with these PRAGMAs.
+    pub fn new(settings: Settings, after_loss: AfterLoss) -> Self {
+        Self {
+            settings: RecordedSettings::new(settings),
+            after_loss,
+            ..Self::default()
+        }
+    }
+
+    /// The PRAGMAs that its calls have set.
+    pub fn settings(&self) -> &Settings {
+        self.settings.get()
+    }
+
+    /// The PRAGMAs for a transaction in another session, which uses up the transient ones.
+    pub fn settings_for_transaction(&mut self) -> Settings {
+        self.settings.for_transaction()
+    }
+
+    /// The transaction, as the caller has seen it.
+    pub fn transaction(&self) -> TransactionStatus {
+        match self.view.status() {
+            TransactionStatus::None if self.order.has_begin() => TransactionStatus::Beginning,
+            status => status,
+        }
+    }
+
+    /// The session that has the caller's transaction.
+    pub fn session_of_transaction(&self) -> Option<Destination> {
+        self.view.open().map(|transaction| transaction.session)
+    }
+
+    /// Sets what follows the loss of a transaction.
+    pub fn set_after_loss(&mut self, after_loss: AfterLoss) {
+        self.after_loss = after_loss;
+    }
+
+    /// Records that the caller has learned of its transaction's loss, other than from a call.
+    pub fn lose_transaction(&mut self) {
+        self.view = self.after_loss.view();
+    }
+
+    /// Lets calls run again after a loss.
+    pub fn forget_loss(&mut self) {
+        if matches!(self.view, View::Aborted) {
+            self.view = View::None;
+        }
+    }
+
+    /// Keeps the current calls from being sent, or sent again. The transport interrupts those in
+    /// flight.
+    pub fn interrupt(&mut self) {
+        self.interrupted_below = self.order.next_number();
+    }
+
+    /// Takes the numbers of the calls whose [`Action::Wait`] is over.
+    pub fn take_woken(&mut self) -> Vec<u64> {
+        self.order.take_woken()
+    }
+
+    /// Gives a call its place among the others.
+    pub fn issue(&mut self, call: &mut Call) {
+        // A session for one transaction cannot begin another.
+        call.traits.begins &= self.after_loss != AfterLoss::Final;
+        // Blocking callers do not know of each other, so only a transaction orders them.
+        call.is_ordered |= call.traits.begins || self.transaction() != TransactionStatus::None;
+        call.number = self.order.append(call.is_ordered, call.traits);
+        call.stage = Stage::Attempting;
+    }
+
+    /// What to do next for a call.
+    pub fn next(&mut self, call: &mut Call, environment: &mut impl Environment) -> Action {
+        if matches!(call.stage, Stage::Attempting) {
+            match self.next_attempt(call, environment) {
+                Ok(action) => return action,
+                Err(error) => call.conclude(Err(error)),
+            }
+        }
+        match call.next_follow_up() {
+            Some(dispatch) => Action::Send(dispatch),
+            None => Action::Return(self.finish(call)),
+        }
+    }
+
+    /// Records that the request of [`Action::Send`] is on its way, so that later calls can follow.
+    pub fn sent(&mut self, call: &Call, to: Destination) {
+        if matches!(call.stage, Stage::Attempting) {
+            self.order.set_sent_to(call.number, Some(to));
+        }
+    }
+
+    /// Takes the result of [`Action::Connect`].
+    pub fn connected(&mut self, call: &mut Call, connected: Attempted<()>) {
+        call.has_connected = connected.is_ok();
+        if let Err(failure) = connected {
+            call.settle(Err(failure));
+        }
+    }
+
+    /// Takes the result of [`Action::Send`].
+    pub fn delivered(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
+        match &mut call.stage {
+            Stage::Attempting => self.attempted(call, to, delivery),
+            Stage::Checking => self.checked(call, delivery),
+            Stage::Concluding(conclusion) => {
+                if let Some(FollowUp::Probe(probe)) = conclusion.follow_ups.pop()
+                    && let Delivery::Replied {
+                        reply: Ok(Reply::Rows(batch)),
+                        ..
+                    } = &delivery
+                {
+                    self.settings.note_probed(&probe, &batch.rows);
+                }
+                // It may have received the only report of a rollback.
+                self.view.require_check();
+            }
+            Stage::Idle => unreachable!("the call has not been issued, or has ended"),
+        }
+    }
+
+    /// Ends a call whose caller has left. Its transport must already have asked the leader to roll
+    /// back any transaction that it has begun.
+    pub fn abandon(&mut self, call: &mut Call) {
+        if matches!(std::mem::take(&mut call.stage), Stage::Idle) {
+            return;
+        }
+        if call.member.is_some() && !mutation!(DroppedCallNotChecked) {
+            self.view.require_check();
+        }
+        self.order.remove(call.number, call.is_ordered, false);
+    }
+
+    /// The error is the result of the call.
+    fn next_attempt(
+        &mut self,
+        call: &mut Call,
+        environment: &mut impl Environment,
+    ) -> Result<Action> {
+        if let Some(error) = self.order.take_cancellation(call.number) {
+            return Err(call.retry.unless_in_doubt(error));
+        }
+        if std::mem::take(&mut call.must_pause) {
+            let time = (call.retry).pause(environment.now(), environment.leadership())?;
+            return Ok(Action::Pause(time));
+        }
+        let is_in_doubt = call.retry.is_in_doubt();
+        let member = self.view.member().filter(|_| !is_in_doubt);
+        let is_exposed = member.is_some_and(|it| !it.is_guarded) && !call.traits.only_ends;
+        let follows = match call.is_ordered {
+            true => self.order.follows(call.number, is_in_doubt, is_exposed),
+            false => Follows::Nothing,
+        };
+        if follows == Follows::Unknown {
+            return self.wait(call, environment);
+        }
+        if matches!(self.view, View::Aborted) {
+            return self.run_aborted(call);
+        }
+        if call.number < self.interrupted_below {
+            call.interrupt()?;
+        }
+        let pinned = member.map(|member| member.session);
+        match (
+            pinned.or_else(|| environment.session(self.settings.get())),
+            follows,
+        ) {
+            (Some(to), Follows::Nothing) => Ok(self.dispatch(call, to, member)),
+            (Some(to), Follows::CallTo(same)) if to == same => Ok(self.dispatch(call, to, member)),
+            // The rows of a query end with its session.
+            (None, _) if call.traits.continues_query => Err(Error::NotLeader { leader: None }),
+            (None, Follows::Nothing) if std::mem::take(&mut call.has_connected) => {
+                call.must_pause = true;
+                self.next_attempt(call, environment)
+            }
+            (None, Follows::Nothing) => Ok(Action::Connect),
+            _ => self.wait(call, environment),
+        }
+    }
+
+    fn wait(&mut self, call: &mut Call, environment: &impl Environment) -> Result<Action> {
+        let (now, leadership) = (environment.now(), environment.leadership());
+        let time = if self.order.waits_for_reply(call.number) && !leadership.is_stopped {
+            if now - *call.waits_since.get_or_insert(now) >= IN_FLIGHT_WAIT_MAX {
+                return Err(call.retry.unless_in_doubt(Error::write_lock_held()));
+            }
+            PAUSE_MAX
+        } else {
+            call.retry.pause(now, leadership)?
+        };
+        self.order.set_waiting(call.number);
+        Ok(Action::Wait(time))
+    }
+
+    /// Only a rollback succeeds after a loss, and needs no request.
+    fn run_aborted(&mut self, call: &mut Call) -> Result<Action> {
+        if self.after_loss == AfterLoss::FailUntilEnd && call.traits.only_ends {
+            self.view = View::None;
+            if !call.traits.commits {
+                call.conclude(Ok(match call.traits.is_query {
+                    true => Reply::Rows(RowBatch {
+                        columns: std::iter::empty().collect(),
+                        rows: Vec::new(),
+                        complete: true,
+                    }),
+                    false => Reply::Executed(Executed::default()),
+                }));
+                return Ok(Action::Return(self.finish(call)));
+            }
+        }
+        Err(transaction_aborted())
+    }
+
+    fn dispatch(&mut self, call: &mut Call, to: Destination, member: Option<Member>) -> Action {
+        call.has_connected = false;
+        call.member = call.member.or(member);
+        let traits = call.traits;
+        let mut dispatch = Dispatch {
+            to,
+            instead: None,
+            in_transaction: member.is_some(),
+            is_marked: member
+                .is_some_and(|it| it.is_guarded && self.after_loss != AfterLoss::Final),
+            may_commit: match member {
+                Some(member) if !member.may_follow_commit => traits.may_commit_transaction,
+                _ => traits.may_autocommit,
+            },
+        };
+        if member.is_some_and(|it| it.needs_check) && !traits.only_ends && !traits.continues_query {
+            call.stage = Stage::Checking;
+            dispatch.instead = Some(Work::query("SELECT 1", Vec::new()));
+            dispatch.may_commit = false;
+            return Action::Send(dispatch);
+        }
+        if member.is_some() && traits.commits {
+            self.order.note_commit(call.number);
+        }
+        if self.after_loss != AfterLoss::Final {
+            self.view.note_sent(call.number, traits);
+        }
+        call.may_commit = dispatch.may_commit;
+        Action::Send(dispatch)
+    }
+
+    fn attempted(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
+        let is_member = call.member.is_some() && !call.retry.is_in_doubt();
+        let mut report = None;
+        let attempted = match delivery {
+            Delivery::Replied {
+                reply,
+                transaction,
+                is_guarded,
+            } => {
+                report = Some((transaction, Transaction::new(to, is_guarded)));
+                reply.map_err(Failure::Final)
+            }
+            Delivery::OpenFailed(error) => Err(Failure::OpenFailed(error)),
+            // That COMMIT may have committed it, and has the only write id.
+            _ if is_member && self.order.precedes_commit(call.number) && !call.traits.is_read => {
+                Err(Failure::Final(Error::OutcomeUnknown))
+            }
+            Delivery::Lost { has_id: true } if call.may_commit => Err(Failure::Unknown {
+                in_transaction: is_member || call.traits.commits,
+            }),
+            Delivery::Lost { .. } if call.may_commit => Err(Failure::Final(Error::OutcomeUnknown)),
+            // In another session it would autocommit, or find no query.
+            _ if is_member || call.traits.continues_query => {
+                Err(Failure::Final(Error::NotLeader { leader: None }))
+            }
+            Delivery::Lost { .. } | Delivery::Unsent => Err(Failure::NotExecuted),
+        };
+        call.has_lost_session |= report.is_none();
+        let is_in_doubt = call.retry.is_in_doubt();
+        let sql = call.sql.clone();
+        let Some(conclusion) = call.settle(attempted) else {
+            return self
+                .order
+                .set_retrying(call.number, call.retry.is_in_doubt());
+        };
+        if let Some((state, transaction)) = report {
+            (conclusion.state, conclusion.transaction) = (state, Some(transaction));
+            self.record_settings(&sql, conclusion, is_in_doubt);
+        }
+    }
+
+    /// Takes the reply to the request that checks whether the transaction is still open.
+    fn checked(&mut self, call: &mut Call, delivery: Delivery) {
+        let error = match delivery {
+            Delivery::Replied {
+                transaction: Some(TransactionState::Open),
+                ..
+            } => {
+                self.view.pass_check();
+                call.stage = Stage::Attempting;
+                return;
+            }
+            Delivery::Replied {
+                reply, transaction, ..
+            } => {
+                call.has_lost_session = transaction.is_some();
+                reply.err().unwrap_or_else(Error::rolled_back_earlier)
+            }
+            _ => {
+                call.has_lost_session = true;
+                Error::NotLeader { leader: None }
+            }
+        };
+        call.conclude(Err(error));
+    }
+
+    fn record_settings(&mut self, sql: &str, conclusion: &mut Conclusion, was_in_doubt: bool) {
+        match &conclusion.result {
+            Ok(Reply::NotCommitted | Reply::Expired) => {}
+            Ok(_) if was_in_doubt => {
+                let before = *self.settings.get();
+                self.settings.note_success(sql);
+                // The recorded reply of a script was returned without running its PRAGMAs.
+                if *self.settings.get() != before {
+                    let pragmas = self.settings.get().iter().map(FollowUp::Replay);
+                    conclusion.follow_ups.extend(pragmas);
+                    conclusion.follow_ups.reverse();
+                }
+            }
+            Ok(_) => self.settings.note_success(sql),
+            // The next session gets the settings from before the request.
+            Err(Error::Stopped | Error::DatabaseGone { .. } | Error::OutcomeUnknown) => {}
+            Err(_) => {
+                let probe = self.settings.note_failure(sql);
+                conclusion.follow_ups.extend(probe.map(FollowUp::Probe));
+            }
+        }
+    }
+
+    /// Ends a call, and takes what its caller now learns about the transaction.
+    fn finish(&mut self, call: &mut Call) -> Result<Reply> {
+        let Stage::Concluding(conclusion) = std::mem::take(&mut call.stage) else {
+            unreachable!("the call has a result");
+        };
+        let result = call.explain(conclusion.result);
+        let is_member = call.member.is_some();
+        let state = match conclusion.state {
+            None if is_member && call.has_lost_session => Some(TransactionState::None),
+            // The request has not reached the session.
+            None if is_member => Some(TransactionState::Open),
+            state => state,
+        };
+        match (state, conclusion.transaction) {
+            (_, Some(transaction)) if self.after_loss == AfterLoss::Final => {
+                if result.is_ok() && matches!(self.view, View::None) {
+                    self.view = View::Open(transaction.guarded());
+                }
+            }
+            _ if self.after_loss == AfterLoss::Final => {}
+            (Some(TransactionState::Begun), Some(transaction)) => {
+                self.view = View::Open(transaction);
+            }
+            (Some(TransactionState::None), _) => match &result {
+                Err(error) if is_member && self.view.member().is_some() => self.lose(call, error),
+                _ => self.view.close(),
+            },
+            (Some(_), _) => self.view.note_open(call.number),
+            (None, _) => {}
+        }
+        (self.order).remove(call.number, call.is_ordered, result.is_ok());
+        result
+    }
+
+    /// The caller is about to see that its transaction has failed. The calls that it has already
+    /// issued in it, and that have not been sent, will not be.
+    fn lose(&mut self, call: &Call, error: &Error) {
+        self.lose_transaction();
+        if !mutation!(UnsentCallOutlivesTransaction) {
+            self.order.cancel_rest_of_transaction(
+                call.number,
+                &match error {
+                    Error::NotLeader { .. } => error.clone(),
+                    _ => Error::rolled_back_earlier(),
+                },
+            );
+        }
+    }
+}
+
+/// The error of the calls that follow a loss, if they do not autocommit.
+pub fn transaction_aborted() -> Error {
+    Error::Sqlite {
+        code: ffi::SQLITE_ABORT_ROLLBACK,
+        message:
+            "an earlier error aborted this transaction, and none of it was committed: roll it \
+                  back, and run it again"
+                .to_owned(),
+    }
+}

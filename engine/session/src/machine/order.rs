@@ -1,0 +1,200 @@
+//! Keeps the calls of a session in order, also while they wait for a leader.
+//!
+//! A session runs requests in the order in which it gets them. But after a leader change each call
+//! retries separately. So a call is sent only after its predecessor, and only to the same session.
+//!
+//! Two kinds of call must have returned before a later one is sent:
+//!
+//! - One that begins a transaction. If its future is dropped, the transaction is rolled back, along
+//!   with any write that had already run in it and been acknowledged. It also waits for all earlier
+//!   calls, so that the calls in flight never belong to two transactions.
+//! - A retry whose earlier attempt may have committed. It waits at the leader, outside the
+//!   session's queue. The leader keeps such retries in order, so they may follow each other.
+
+use std::collections::BTreeMap;
+
+use ringlite_replica::Error;
+use rusqlite::ffi;
+
+use super::call::Destination;
+use super::transaction::Traits;
+
+/// The calls that have not returned.
+#[derive(Debug, Default)]
+pub(super) struct CallOrder {
+    next_number: u64,
+    ordered: BTreeMap<u64, Entry>,
+    /// How many calls have no place in the order. They are all older than any that `begins`.
+    unordered_count: usize,
+    begin_count: usize,
+    /// The calls that must not be sent, with their errors.
+    cancelled: BTreeMap<u64, Error>,
+    woken: Vec<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    begins: bool,
+    ends: bool,
+    /// Where it is in flight.
+    sent_to: Option<Destination>,
+    is_retry: bool,
+    /// Whether a call that commits its transaction has been sent after it.
+    precedes_commit: bool,
+    is_waiting: bool,
+}
+
+/// What a call has to follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Follows {
+    Nothing,
+    /// A call that is in flight to this session.
+    CallTo(Destination),
+    /// A call that has to be sent, or to return, first.
+    Unknown,
+}
+
+impl CallOrder {
+    pub(super) fn next_number(&self) -> u64 {
+        self.next_number
+    }
+
+    /// Adds a call, and returns its number.
+    pub(super) fn append(&mut self, is_ordered: bool, traits: Traits) -> u64 {
+        let number = self.next_number;
+        self.next_number += 1;
+        if is_ordered {
+            let entry = self.ordered.entry(number).or_default();
+            (entry.begins, entry.ends) = (traits.begins, traits.ends);
+            self.begin_count += usize::from(traits.begins);
+        } else {
+            self.unordered_count += 1;
+        }
+        number
+    }
+
+    /// Whether a call that may begin a transaction has not returned.
+    pub(super) fn has_begin(&self) -> bool {
+        self.begin_count > 0
+    }
+
+    /// `is_alone`: it must not be in flight together with an earlier call.
+    pub(super) fn follows(&self, number: u64, is_retry: bool, is_alone: bool) -> Follows {
+        let begins = self.has_begin() && self.ordered[&number].begins;
+        match self.ordered.range(..number).next_back() {
+            None if begins && self.unordered_count > 0 => Follows::Unknown,
+            None => Follows::Nothing,
+            Some((_, before)) if begins || before.begins || is_alone => Follows::Unknown,
+            Some((_, before)) if before.is_retry && !is_retry => Follows::Unknown,
+            Some((_, before)) => before.sent_to.map_or(Follows::Unknown, Follows::CallTo),
+        }
+    }
+
+    /// Whether a call that cannot be sent waits for an earlier one to return, and not for a leader.
+    pub(super) fn waits_for_reply(&self, number: u64) -> bool {
+        let first = self.ordered.range(..number).next();
+        self.unordered_count > 0 || first.is_some_and(|(_, entry)| entry.sent_to.is_some())
+    }
+
+    pub(super) fn set_waiting(&mut self, number: u64) {
+        self.change(number, |entry| entry.is_waiting = true);
+    }
+
+    pub(super) fn set_sent_to(&mut self, number: u64, to: Option<Destination>) {
+        self.change(number, |entry| entry.sent_to = to);
+        self.wake_first_from(number + 1);
+    }
+
+    /// Records that an attempt has failed, and that another follows.
+    pub(super) fn set_retrying(&mut self, number: u64, is_in_doubt: bool) {
+        self.change(number, |entry| {
+            (entry.sent_to, entry.is_retry) = (None, is_in_doubt);
+        });
+    }
+
+    /// Records that this call may commit the transaction of the earlier ones.
+    pub(super) fn note_commit(&mut self, number: u64) {
+        let earlier = self.ordered.range_mut(..number);
+        earlier.for_each(|(_, entry)| entry.precedes_commit = true);
+    }
+
+    pub(super) fn precedes_commit(&self, number: u64) -> bool {
+        (self.ordered.get(&number)).is_some_and(|entry| entry.precedes_commit)
+    }
+
+    pub(super) fn take_cancellation(&mut self, number: u64) -> Option<Error> {
+        self.cancelled.remove(&number)
+    }
+
+    /// Cancels the calls after `number` that have not been sent, up to the caller's own `COMMIT` or
+    /// `ROLLBACK`.
+    pub(super) fn cancel_rest_of_transaction(&mut self, number: u64, error: &Error) {
+        let mut from = number + 1;
+        while let Some((&number, entry)) = self.ordered.range(from..).next() {
+            let (ends, is_sent) = (entry.ends, entry.sent_to.is_some() || entry.is_retry);
+            if !is_sent {
+                self.cancel(number, error.clone());
+            }
+            if ends {
+                return;
+            }
+            from = number + 1;
+        }
+    }
+
+    /// Ends a call. If it was to begin a transaction and has not succeeded, the later calls would
+    /// autocommit, and are cancelled.
+    pub(super) fn remove(&mut self, number: u64, is_ordered: bool, has_succeeded: bool) {
+        if !is_ordered {
+            self.unordered_count -= 1;
+            return self.wake_first_from(0);
+        }
+        self.cancelled.remove(&number);
+        if self.take(number).is_some_and(|entry| entry.begins) && !has_succeeded {
+            while let Some((&later, _)) = self.ordered.range(number..).next() {
+                self.take(later);
+                self.cancelled.insert(later, not_run());
+            }
+        }
+    }
+
+    pub(super) fn take_woken(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.woken)
+    }
+
+    fn cancel(&mut self, number: u64, error: Error) {
+        self.remove(number, true, false);
+        self.cancelled.insert(number, error);
+    }
+
+    /// Removes an entry, and wakes it and its successor.
+    fn take(&mut self, number: u64) -> Option<Entry> {
+        let entry = self.ordered.remove(&number)?;
+        self.begin_count -= usize::from(entry.begins);
+        self.woken.extend(entry.is_waiting.then_some(number));
+        self.wake_first_from(number);
+        Some(entry)
+    }
+
+    fn change(&mut self, number: u64, change: impl FnOnce(&mut Entry)) {
+        if let Some(entry) = self.ordered.get_mut(&number) {
+            change(entry);
+        }
+    }
+
+    fn wake_first_from(&mut self, number: u64) {
+        if let Some((&number, entry)) = self.ordered.range_mut(number..).next()
+            && std::mem::take(&mut entry.is_waiting)
+        {
+            self.woken.push(number);
+        }
+    }
+}
+
+fn not_run() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ABORT,
+        "the statement was not run, because an earlier BEGIN or SAVEPOINT on this handle has \
+         failed, or its future was dropped, or its transaction was rolled back",
+    )
+}

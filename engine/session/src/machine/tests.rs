@@ -1,0 +1,257 @@
+//! Single sequences of the machine. The simulator runs it against real replicas.
+
+use std::path::Path;
+
+use ringlite_replica::request::TransactionState::{self as State, Begun, Open};
+use ringlite_replica::writes::WriteIds;
+
+use super::*;
+
+const INSERT: &str = "INSERT INTO t VALUES (1)";
+const OLD: Destination = Destination::Remote(1);
+const NEW: Destination = Destination::Remote(2);
+
+/// The session that a transport has.
+struct Reachable(Destination);
+
+impl Environment for Reachable {
+    fn session(&mut self, _: &Settings) -> Option<Destination> {
+        Some(self.0)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+}
+
+struct Client {
+    machine: ClientMachine,
+    reachable: Reachable,
+    is_guarded: bool,
+    ids: WriteIds,
+}
+
+impl Client {
+    fn new(after_loss: AfterLoss, is_guarded: bool) -> Self {
+        Self {
+            machine: ClientMachine::new(Settings::NONE, after_loss),
+            reachable: Reachable(OLD),
+            is_guarded,
+            ids: WriteIds::new(0),
+        }
+    }
+
+    fn in_transaction(after_loss: AfterLoss, is_guarded: bool) -> Self {
+        let mut client = Self::new(after_loss, is_guarded);
+        client.run("BEGIN", Ok(Reply::Done), Begun).unwrap();
+        client
+    }
+
+    fn issue(&mut self, sql: &str) -> Call {
+        let mut call = Call::new(&Work::execute(sql, Vec::new()), true);
+        self.machine.issue(&mut call);
+        call
+    }
+
+    fn next(&mut self, call: &mut Call) -> Action {
+        self.machine.next(call, &mut self.reachable)
+    }
+
+    #[track_caller]
+    fn send(&mut self, call: &mut Call) -> Dispatch {
+        let Action::Send(dispatch) = self.next(call) else {
+            panic!("{call:?} is not sent");
+        };
+        call.tag(&dispatch, Some(&self.ids));
+        self.machine.sent(call, dispatch.to);
+        dispatch
+    }
+
+    fn start(&mut self, sql: &str) -> (Call, Dispatch) {
+        let mut call = self.issue(sql);
+        let dispatch = self.send(&mut call);
+        (call, dispatch)
+    }
+
+    fn reply(&mut self, call: &mut Call, reply: Result<Reply>, state: State) {
+        let delivery = Delivery::of_reply(reply, Some(state), self.is_guarded);
+        self.machine.delivered(call, self.reachable.0, delivery);
+    }
+
+    /// The link of a request breaks, and another leader is found.
+    fn lose_link(&mut self, call: &mut Call) {
+        (self.machine).delivered(call, OLD, Delivery::Lost { has_id: true });
+        self.reachable.0 = NEW;
+    }
+
+    #[track_caller]
+    fn result(&mut self, call: &mut Call) -> Result<Reply> {
+        match self.next(call) {
+            Action::Return(result) => result,
+            other => panic!("{other:?} in place of a result"),
+        }
+    }
+
+    fn run(&mut self, sql: &str, reply: Result<Reply>, state: State) -> Result<Reply> {
+        let (mut call, _) = self.start(sql);
+        self.reply(&mut call, reply, state);
+        self.result(&mut call)
+    }
+
+    fn waits(&mut self, call: &mut Call) -> bool {
+        matches!(self.next(call), Action::Wait(_))
+    }
+}
+
+#[test]
+fn calls_are_marked_until_the_caller_has_seen_the_loss() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let (mut dropped, _) = client.start("RELEASE s");
+    client.reply(&mut dropped, Err(Error::interrupted()), State::None);
+    client.machine.abandon(&mut dropped);
+    let (mut call, dispatch) = client.start(INSERT);
+    assert!(dispatch.is_marked);
+    client.reply(&mut call, Err(Error::interrupted()), State::None);
+    client.result(&mut call).unwrap_err();
+    assert!(!client.start(INSERT).1.in_transaction);
+}
+
+#[test]
+fn a_loss_cancels_the_unsent_calls_up_to_the_callers_commit() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let (mut first, _) = client.start(INSERT);
+    let [mut second, mut commit, mut after] = [INSERT, "COMMIT", INSERT].map(|it| client.issue(it));
+    client.lose_link(&mut first);
+    for call in [&mut first, &mut second, &mut commit] {
+        assert_eq!(client.result(call), Err(Error::NotLeader { leader: None }));
+    }
+    assert_eq!(client.send(&mut after).to, NEW);
+}
+
+#[test]
+fn an_older_leader_gets_one_call_at_a_time_and_a_check_after_a_dropped_one() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, false);
+    let (mut dropped, dispatch) = client.start(INSERT);
+    let mut next = client.issue(INSERT);
+    assert!(!dispatch.is_marked && client.waits(&mut next));
+    client.machine.abandon(&mut dropped);
+    assert_eq!(client.machine.take_woken(), [next.number()]);
+    assert!(client.send(&mut next).instead.is_some());
+    client.reply(&mut next, Ok(Reply::Done), State::None);
+    assert_eq!(client.result(&mut next), Err(Error::rolled_back_earlier()));
+}
+
+#[test]
+fn a_lost_commit_is_looked_up_and_its_statements_are_not_denied() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let [(mut insert, _), (mut commit, _)] = [INSERT, "COMMIT"].map(|sql| client.start(sql));
+    client.lose_link(&mut insert);
+    client.lose_link(&mut commit);
+    assert_eq!(client.result(&mut insert), Err(Error::OutcomeUnknown));
+    assert_eq!(client.send(&mut commit).to, NEW);
+    client.reply(&mut commit, Ok(Reply::NotCommitted), State::None);
+    let result = client.result(&mut commit);
+    assert_eq!(result, Err(Error::NotLeader { leader: None }));
+}
+
+#[test]
+fn calls_fail_up_to_the_rollback_if_the_front_end_asks_for_that() {
+    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd, true);
+    (client.run(INSERT, Err(Error::interrupted()), Open)).unwrap_err();
+    (client.run(INSERT, Err(Error::interrupted()), State::None)).unwrap_err();
+    let [mut insert, mut rollback] = [INSERT, "rollback;"].map(|sql| client.issue(sql));
+    assert_eq!(client.result(&mut insert), Err(transaction_aborted()));
+    client.result(&mut rollback).unwrap();
+    assert_eq!(client.machine.transaction(), TransactionStatus::None);
+}
+
+#[test]
+fn a_call_follows_its_predecessor_to_a_new_leader() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let (mut first, _) = client.start(INSERT);
+    client.reachable.0 = NEW;
+    let mut second = client.issue(INSERT);
+    assert!(client.waits(&mut second));
+    client.lose_link(&mut first);
+    client.send(&mut first);
+    assert!(client.waits(&mut second), "only a retry follows a retry");
+    client.reply(&mut first, Ok(Reply::Done), State::None);
+    client.result(&mut first).unwrap();
+    assert_eq!(client.send(&mut second).to, NEW);
+}
+
+#[test]
+fn a_begin_is_in_flight_alone() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let (mut before, _) = client.start(INSERT);
+    let [mut begin, mut after] = ["BEGIN", INSERT].map(|sql| client.issue(sql));
+    assert!(client.waits(&mut begin));
+    client.machine.abandon(&mut before);
+    client.send(&mut begin);
+    assert!(client.waits(&mut after));
+    client.machine.abandon(&mut begin);
+    assert_eq!(
+        client.result(&mut after).unwrap_err().code(),
+        ffi::SQLITE_ABORT
+    );
+}
+
+#[test]
+fn an_interrupted_write_is_not_run_again() {
+    for (sql, is_looked_up) in [(INSERT, true), ("DELETE FROM a; DELETE FROM b", false)] {
+        let mut client = Client::new(AfterLoss::Autocommit, true);
+        let (mut call, _) = client.start(sql);
+        client.machine.interrupt();
+        client.lose_link(&mut call);
+        if is_looked_up {
+            let dispatch = client.send(&mut call);
+            let tag = format!("{:?}", call.tag(&dispatch, None));
+            assert!(tag.contains("ResumeOnly"), "{tag}");
+            client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
+        }
+        let expected = [Error::OutcomeUnknown, Error::interrupted()];
+        assert_eq!(
+            client.result(&mut call).as_ref(),
+            Err(&expected[usize::from(is_looked_up)])
+        );
+    }
+}
+
+#[test]
+fn the_pragmas_of_a_script_whose_reply_was_recorded_are_replayed() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let (mut call, _) = client.start("PRAGMA recursive_triggers = ON; DELETE FROM t");
+    client.lose_link(&mut call);
+    client.send(&mut call);
+    client.reply(&mut call, Ok(Reply::Done), State::None);
+    let replay = Work::query("PRAGMA recursive_triggers = 1", Vec::new());
+    assert_eq!(client.send(&mut call).instead, Some(replay));
+    client.reply(&mut call, Ok(Reply::Done), State::None);
+    client.result(&mut call).unwrap();
+}
+
+/// Otherwise the simulator could not run it.
+#[test]
+fn the_machine_has_no_clock_lock_or_future() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/machine");
+    let files = std::fs::read_dir(&root)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    for path in files.chain([root.with_extension("rs")]) {
+        let text = std::fs::read_to_string(&path).unwrap();
+        let code = text.split("mod tests {").next().unwrap();
+        for word in [
+            "Instant::now",
+            ".elapsed()",
+            "Mutex",
+            "Atomic",
+            "async ",
+            "crate::",
+        ] {
+            assert!(
+                path.ends_with("tests.rs") || !code.contains(word),
+                "{path:?}: {word}"
+            );
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The transaction as the caller has seen it, and what a call may do to it.
+
+use ringlite_replica::request::Work;
+use ringlite_syntax::statement_text::{
+    commits_open_transaction, controls_transaction, ends_transaction, is_script, is_single_read,
+    may_commit, may_leave_transaction_open,
+};
+
+use super::call::Destination;
+
+/// What becomes of the calls that a caller makes after it has seen its transaction fail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AfterLoss {
+    /// They autocommit, as in SQLite.
+    #[default]
+    Autocommit,
+    /// They fail, up to a `ROLLBACK`, or a `COMMIT`, which fails too.
+    FailUntilEnd,
+    /// They fail until [`ClientMachine::forget_loss`](super::ClientMachine::forget_loss).
+    Fail,
+    /// The session is for one transaction, which its first call begins. The leader rejects every
+    /// call after its end.
+    Final,
+}
+
+impl AfterLoss {
+    pub(super) fn view(self) -> View {
+        match self {
+            Self::Autocommit => View::None,
+            _ => View::Aborted,
+        }
+    }
+}
+
+/// The state of the caller's transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionStatus {
+    /// There is none.
+    None,
+    /// A call that may begin one has not returned.
+    Beginning,
+    /// It is open, or the caller has not seen its loss.
+    Open,
+    /// Its `COMMIT` or `ROLLBACK` has been sent, and the caller has not seen the result.
+    Ending,
+    /// It is lost, and calls fail.
+    Aborted,
+}
+
+/// What a call's SQL may do, judging by its text.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Traits {
+    /// Whether it may commit if no transaction is open.
+    pub(super) may_autocommit: bool,
+    /// Whether it may commit although one is open.
+    pub(super) may_commit_transaction: bool,
+    /// Whether it may leave a new transaction or savepoint open.
+    pub(super) begins: bool,
+    /// Whether it has a `COMMIT` or a `ROLLBACK`, and begins nothing after that.
+    pub(super) ends: bool,
+    /// Whether it is such a statement alone, which cannot autocommit.
+    pub(super) only_ends: bool,
+    /// Whether it may commit a transaction that an earlier call has begun.
+    pub(super) commits: bool,
+    pub(super) is_script: bool,
+    pub(super) is_query: bool,
+    pub(super) is_read: bool,
+    /// Whether it fetches or discards the remaining rows of a query.
+    pub(super) continues_query: bool,
+}
+
+impl Traits {
+    pub(super) fn of(work: &Work, sql: &str) -> Self {
+        let is_script = is_script(sql);
+        let controls = is_script || controls_transaction(sql);
+        let begins = controls && may_leave_transaction_open(sql);
+        let ends = controls && !begins && ends_transaction(sql);
+        let is_query = matches!(work, Work::Query { .. });
+        Self {
+            may_autocommit: may_commit(sql, false),
+            may_commit_transaction: controls && may_commit(sql, true),
+            begins,
+            ends,
+            only_ends: ends && !is_script,
+            commits: controls && commits_open_transaction(sql),
+            is_script,
+            is_query,
+            is_read: is_query && is_single_read(sql),
+            continues_query: matches!(work, Work::Continue | Work::Interrupt),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) enum View {
+    #[default]
+    None,
+    Open(Transaction),
+    Aborted,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transaction {
+    pub(super) session: Destination,
+    /// Whether its leader rejects marked requests after a loss. An older leader reports a loss
+    /// only once, so it gets one request at a time.
+    is_guarded: bool,
+    /// Whether that one report may have gone to a request whose reply the caller has not seen.
+    needs_check: bool,
+    /// The last `COMMIT` or `ROLLBACK` that was sent, until a reply shows that it has failed.
+    ended_by: Option<u64>,
+    /// The same for a `RELEASE`, which commits only if its savepoint has begun the transaction.
+    released_by: Option<u64>,
+}
+
+/// A call's part in a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Member {
+    pub(super) session: Destination,
+    pub(super) is_guarded: bool,
+    pub(super) needs_check: bool,
+    /// Whether an earlier call may commit the transaction, so that this one autocommits.
+    pub(super) may_follow_commit: bool,
+}
+
+impl Transaction {
+    pub(super) fn new(session: Destination, is_guarded: bool) -> Self {
+        Self {
+            session,
+            is_guarded,
+            needs_check: false,
+            ended_by: None,
+            released_by: None,
+        }
+    }
+
+    pub(super) fn guarded(self) -> Self {
+        Self::new(self.session, true)
+    }
+}
+
+impl View {
+    pub(super) fn status(&self) -> TransactionStatus {
+        match self {
+            Self::None => TransactionStatus::None,
+            Self::Open(open) if open.ended_by.is_some() => TransactionStatus::Ending,
+            Self::Open(_) => TransactionStatus::Open,
+            Self::Aborted => TransactionStatus::Aborted,
+        }
+    }
+
+    /// The transaction, unless the caller has ended it.
+    pub(super) fn open(&self) -> Option<&Transaction> {
+        match self {
+            Self::Open(open) if open.ended_by.is_none() => Some(open),
+            _ => None,
+        }
+    }
+
+    /// The part that a call has if it is sent now.
+    pub(super) fn member(&self) -> Option<Member> {
+        self.open().map(|open| Member {
+            session: open.session,
+            is_guarded: open.is_guarded,
+            needs_check: open.needs_check,
+            may_follow_commit: open.released_by.is_some(),
+        })
+    }
+
+    pub(super) fn note_sent(&mut self, number: u64, traits: Traits) {
+        let Self::Open(open) = self else { return };
+        if traits.ends || mutation!(ReleaseEndsTransaction) && traits.may_commit_transaction {
+            open.ended_by = Some(number);
+        } else if traits.may_commit_transaction {
+            open.released_by = Some(number);
+        }
+    }
+
+    /// Takes the report that the transaction was open after this call.
+    pub(super) fn note_open(&mut self, number: u64) {
+        if let Self::Open(open) = self {
+            open.ended_by.take_if(|end| *end <= number);
+            open.released_by.take_if(|release| *release <= number);
+        }
+    }
+
+    /// Takes the report that the caller's own statement has ended the transaction.
+    pub(super) fn close(&mut self) {
+        if let Self::Open(_) = self {
+            *self = Self::None;
+        }
+    }
+
+    pub(super) fn require_check(&mut self) {
+        if let Self::Open(open) = self {
+            open.needs_check = !open.is_guarded;
+        }
+    }
+
+    pub(super) fn pass_check(&mut self) {
+        if let Self::Open(open) = self {
+            open.needs_check = false;
+        }
+    }
+}

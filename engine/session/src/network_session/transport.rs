@@ -1,0 +1,186 @@
+//! The transport of a [`NetworkSession`](super::NetworkSession). It blocks the calling thread.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringlite_protocol::Trailer;
+use ringlite_protocol::position::Position;
+use ringlite_raft::LogIndex;
+use ringlite_replica::Error;
+use ringlite_replica::request::{SessionOptions, TransactionState};
+use ringlite_replica::writes::WriteIds;
+use ringlite_sql::is_cancelled;
+use ringlite_sql::settings::Settings;
+use ringlite_syntax::statement_text::is_single_select;
+use rusqlite::ffi;
+
+use super::idle;
+use super::socket::{ProcessIds, Socket, SocketInterrupter, open_failure};
+use super::target::Target;
+use crate::calls::{Outgoing, Transport};
+use crate::machine::{Attempted, Delivery, Destination, Environment, Failure};
+use crate::scope::{Scope, sql_of};
+use crate::wire_session::set_up;
+
+pub(super) struct OverSocket {
+    pub(super) target: Arc<Target>,
+    scope: Scope,
+    socket: Option<Socket>,
+    /// Counts the sockets.
+    generation: u64,
+    /// Those of its first socket. A retry on a later one needs the same.
+    write_ids: Option<ProcessIds>,
+    pub(super) interrupter: SocketInterrupter,
+    pub(super) position: Option<Position>,
+    /// Whether no statement has run yet. The database of an idle connection may have been dropped.
+    is_new: bool,
+}
+
+impl OverSocket {
+    pub(super) fn new(target: Arc<Target>, scope: Scope) -> Self {
+        Self {
+            target,
+            scope,
+            socket: None,
+            generation: 0,
+            write_ids: None,
+            interrupter: SocketInterrupter::default(),
+            position: None,
+            is_new: true,
+        }
+    }
+
+    /// The transport of another session, whose options `adjust` may change.
+    pub(super) fn fork_with(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        let mut fork = Self::new(Arc::clone(&self.target), self.scope.clone());
+        adjust(&mut fork.scope.options);
+        (fork.position, fork.is_new) = (self.position, self.is_new);
+        fork
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        (self.socket.as_ref()).is_some_and(|socket| socket.wire.in_transaction())
+    }
+
+    /// Takes an idle connection, or opens one.
+    pub(super) fn open(&mut self, settings: &Settings) -> Attempted<()> {
+        self.disconnect();
+        let idle = idle::take(&self.target, self.scope.options);
+        let mut socket = match idle.and_then(|mut socket| socket.reset().then_some(socket)) {
+            Some(socket) => socket,
+            None => Socket::dial(&self.target, self.scope.options, self.is_new)?,
+        };
+        let client = &mut socket.connection.client;
+        let restored = set_up(client, &self.scope.setup(settings));
+        restored.map_err(|error| open_failure(client, error))?;
+        self.write_ids.take_if(|ids| ids.is_inherited());
+        socket.write_ids = self.write_ids.get_or_insert(socket.write_ids).clone();
+        if let Some(log) = socket.log {
+            socket.write_ids.ids.publish(log);
+        }
+        self.interrupter.set(Some(&socket.connection.interrupter));
+        self.generation += 1;
+        self.socket = Some(socket);
+        Ok(())
+    }
+
+    fn disconnect(&mut self) -> Option<Socket> {
+        self.interrupter.set(None);
+        self.socket.take()
+    }
+
+    /// Ends the session. If it has no PRAGMAs and no other state, its connection is kept.
+    pub(super) fn close(&mut self, has_no_settings: bool) {
+        if let Some(socket) = self.disconnect()
+            && has_no_settings
+            && !(socket.has_state || socket.is_inherited() || socket.wire.in_transaction())
+        {
+            idle::keep(&self.target, self.scope.options, socket);
+        }
+    }
+
+    fn exchange(&mut self, request: Outgoing<'_>) -> Delivery {
+        let is_wanted = request.dispatch.to == Destination::Remote(self.generation);
+        let Some(socket) = self.socket.as_mut().filter(|_| is_wanted) else {
+            return Delivery::Unsent;
+        };
+        if request.dispatch.in_transaction && socket.is_inherited() {
+            self.disconnect();
+            return inherited_transaction();
+        }
+        let tag = request.tag.filter(|_| socket.log.is_some());
+        if tag.is_none() && request.tag.is_some_and(|tag| tag.is_retry()) {
+            return Delivery::rejected(Error::OutcomeUnknown);
+        }
+        socket.has_counts |= !is_single_select(sql_of(request.work));
+        let note = |trailer: Option<Trailer>, _| {
+            socket.has_state = trailer.is_none_or(|trailer| trailer.has_state);
+            self.position = trailer.map(|trailer| trailer.position).or(self.position);
+            if let Some((log, trailer)) = socket.log.as_mut().zip(trailer) {
+                log.committed = LogIndex(trailer.position.index());
+                socket.write_ids.ids.raise_committed(log.committed);
+            }
+        };
+        let delivery = (socket.wire).run(&mut socket.connection, (request.work, tag), note);
+        let is_gone = matches!(
+            delivery,
+            Delivery::Replied {
+                reply: Err(Error::DatabaseGone { .. }),
+                ..
+            }
+        );
+        if is_gone || socket.wire.has_ended() {
+            self.disconnect();
+        }
+        if is_gone && self.is_new {
+            return Delivery::Unsent;
+        }
+        self.is_new &= self.socket.is_none();
+        delivery
+    }
+}
+
+fn inherited_transaction() -> Delivery {
+    let what = "the transaction belongs to the process that forked this one: roll it back here, \
+                and begin a new one";
+    Delivery::Replied {
+        reply: Err(Error::misuse(ffi::SQLITE_ABORT_ROLLBACK, what)),
+        transaction: Some(TransactionState::None),
+        is_guarded: false,
+    }
+}
+
+impl Environment for OverSocket {
+    fn session(&mut self, _: &Settings) -> Option<Destination> {
+        let is_usable = (self.socket.as_ref()).is_some_and(|socket| !socket.is_inherited());
+        is_usable.then_some(Destination::Remote(self.generation))
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+}
+
+impl Transport for OverSocket {
+    fn write_ids(&self) -> Option<&WriteIds> {
+        let socket = self.socket.as_ref()?;
+        socket.log.map(|_| &socket.write_ids.ids)
+    }
+
+    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+        self.open(settings)?;
+        // A signal has come while the connection broke, or while it waited for a leader.
+        match is_cancelled() {
+            true => Err(Failure::OpenFailed(Error::interrupted())),
+            false => Ok(()),
+        }
+    }
+
+    async fn send(&mut self, request: Outgoing<'_>) -> Delivery {
+        self.exchange(request)
+    }
+
+    async fn pause(&self, time: Duration) {
+        std::thread::sleep(time);
+    }
+}

@@ -1,0 +1,204 @@
+//! The transport of a [`Session`]: this node's shard while it leads, and otherwise its link.
+
+use std::sync::atomic::Ordering;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
+
+use ringlite_node::shard::commands::ShardCommand;
+use ringlite_node::shard::pending_requests::Replied;
+use ringlite_replica::request::{Request, RequestId, Work};
+use ringlite_replica::writes::WriteIds;
+use ringlite_replica::{Error, Result};
+use ringlite_sql::settings::Settings;
+
+use super::Session;
+use crate::calls::{Outgoing, Transport};
+use crate::machine::{Attempted, Delivery, Destination, Environment, Failure, Leadership};
+use crate::scope::is_read;
+use crate::shard_client::ShardClient;
+use crate::workers::Mode;
+
+/// Whether the session on this node's shard is open. Requests are sent under its lock, so that none
+/// comes between an open and its setup, or reaches another session than it was meant for.
+#[derive(Default)]
+pub(super) struct LocalState(RwLock<Opening>);
+
+#[derive(Default)]
+struct Opening {
+    /// Counts the requests to open it.
+    generation: u64,
+    is_open: bool,
+}
+
+impl Opening {
+    fn destination(&self) -> Option<Destination> {
+        self.is_open.then_some(Destination::Local(self.generation))
+    }
+}
+
+impl LocalState {
+    fn read(&self) -> RwLockReadGuard<'_, Opening> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Opening> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The transport of one call.
+pub(crate) struct ViaNode<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) mode: Mode,
+}
+
+impl Environment for ViaNode<'_> {
+    fn session(&mut self, settings: &Settings) -> Option<Destination> {
+        match self.session.is_local() {
+            true => self.session.local_state.read().destination(),
+            false => self.session.remote.session(settings),
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn leadership(&self) -> Leadership {
+        self.session.shard().leadership_now()
+    }
+}
+
+impl Transport for ViaNode<'_> {
+    fn write_ids(&self) -> Option<&WriteIds> {
+        self.session.shard().write_ids()
+    }
+
+    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+        if !self.session.is_local() {
+            return Err(Failure::NotExecuted);
+        }
+        let opened = self.session.open_locally(false, settings).await;
+        opened.map_err(Failure::of_open)
+    }
+
+    async fn send(&mut self, request: Outgoing<'_>) -> Delivery {
+        match request.dispatch.to {
+            Destination::Local(_) => self.session.send_locally(request, self.mode).await,
+            _ if self.session.shard().leadership().is_stopped() => {
+                Delivery::rejected(Error::Stopped)
+            }
+            Destination::Remote(_) => self.session.remote.send(request, self.mode).await,
+        }
+    }
+
+    async fn pause(&self, time: Duration) {
+        self.session.shard().pause(time).await;
+    }
+}
+
+impl Session {
+    /// Whether this node's shard gets the next session. One that has stopped rejects it.
+    pub(super) fn is_local(&self) -> bool {
+        let leadership = self.shard().leadership();
+        leadership.is_serving() || leadership.is_stopped()
+    }
+
+    /// Opens the session on this node's shard, unless another call has done so.
+    pub(super) async fn open_locally(&self, create: bool, settings: &Settings) -> Result<()> {
+        let (opened, setup, session) = {
+            let mut opening = self.local_state.write();
+            if std::mem::replace(&mut opening.is_open, true) {
+                return Ok(());
+            }
+            opening.generation += 1;
+            let opened = self.local.open(self.database(), create);
+            let run = |sql: String| self.local.send(Request::Sql(Work::query(&sql, Vec::new())));
+            let setup = Vec::from_iter(self.scope.setup(settings).into_iter().map(run));
+            (opened, setup, Destination::Local(opening.generation))
+        };
+        match opened.wait().await {
+            // It has outlived an unknown outcome.
+            Err(Error::AlreadyOpen) => return Ok(()),
+            opened => opened.inspect_err(|_| self.forget_local(session, false))?,
+        };
+        for reply in setup {
+            // The session must not continue without its scope.
+            (reply.wait().await).inspect_err(|_| self.forget_local(session, true))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the next call open the session again. `closes`: the shard must not keep it.
+    fn forget_local(&self, session: Destination, closes: bool) {
+        let mut opening = self.local_state.write();
+        if opening.destination() == Some(session) {
+            opening.is_open = false;
+            (self.local.notes.in_transaction).store(false, Ordering::Relaxed);
+            if closes {
+                self.local.close();
+            }
+        }
+    }
+
+    async fn send_locally(&self, request: Outgoing<'_>, mode: Mode) -> Delivery {
+        let (dispatch, id) = (request.dispatch, self.local.new_request_id());
+        let (guard, pending) = {
+            let opening = self.local_state.read();
+            if opening.destination() != Some(dispatch.to) {
+                return Delivery::Unsent;
+            }
+            let guard = AbandonGuard::new(self, id, request.work, mode);
+            let request = Request::run(request.work.clone(), request.tag, dispatch.is_marked);
+            (guard, self.local.send_tracked(id, request))
+        };
+        let Replied { reply, transaction } = pending.wait_with_state().await;
+        guard.disarm();
+        let delivery = match reply {
+            // This node will not find another leader.
+            Err(error @ (Error::Stopped | Error::Removed)) => Delivery::rejected(error),
+            reply => Delivery::of_reply(reply, Some(transaction), true),
+        };
+        if !matches!(delivery, Delivery::Replied { .. }) {
+            self.forget_local(dispatch.to, dispatch.in_transaction);
+        }
+        delivery
+    }
+}
+
+/// If the future of a local request is dropped, cancels a read, or rolls back the transaction that
+/// the request began. Other users of the session would continue in that transaction, and none of
+/// them would commit it.
+struct AbandonGuard<'a> {
+    shard: Option<&'a ShardClient>,
+    request: RequestId,
+    is_read: bool,
+}
+
+impl<'a> AbandonGuard<'a> {
+    fn new(session: &'a Session, request: RequestId, work: &Work, mode: Mode) -> Self {
+        let is_read = mode == Mode::Async && is_read(work);
+        // The session of a transaction has no other users.
+        let is_needed = is_read || mode == Mode::Async && !session.scope.options.is_transaction;
+        Self {
+            shard: is_needed.then_some(session.shard()),
+            request,
+            is_read,
+        }
+    }
+
+    fn disarm(mut self) {
+        self.shard = None;
+    }
+}
+
+impl Drop for AbandonGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(shard) = self.shard {
+            shard.notify(match self.is_read {
+                true => ShardCommand::CancelRead(self.request),
+                false => ShardCommand::Abandoned(self.request),
+            });
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! A session over dqlite's protocol: turns its responses and failures into a [`Delivery`].
+
+use std::sync::Arc;
+
+use ringlite_client::interrupter::Interrupter;
+use ringlite_client::{Client, ClientError, QueryEnd};
+use ringlite_protocol::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
+use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_replica::{Error, Result};
+use ringlite_syntax::statement_text::{may_change_transaction, may_return_written};
+
+use crate::machine::Delivery;
+use crate::scope::sql_of;
+
+/// A connection that another thread can interrupt.
+pub(crate) struct PooledConnection {
+    pub(crate) client: Client,
+    pub(crate) interrupter: Arc<Interrupter>,
+}
+
+/// What the server has reported about one session.
+#[derive(Debug, Default)]
+pub(crate) struct WireSession {
+    /// Whether the session is for one transaction, and so counts as in it while it exists.
+    is_transaction: bool,
+    transaction: TransactionState,
+    has_ended: bool,
+}
+
+impl WireSession {
+    pub(crate) fn new(is_transaction: bool) -> Self {
+        Self {
+            is_transaction,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.is_transaction || self.transaction != TransactionState::None
+    }
+
+    /// Whether the last request began the open transaction.
+    pub(crate) fn has_just_begun(&self) -> bool {
+        self.transaction == TransactionState::Begun
+    }
+
+    /// Whether its connection has been closed.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Runs work. `note` gets the trailer of the response, and whether the request has succeeded.
+    pub(crate) fn run(
+        &mut self,
+        connection: &mut PooledConnection,
+        (work, tag): (&Work, Option<WriteTag>),
+        note: impl FnOnce(Option<Trailer>, bool),
+    ) -> Delivery {
+        let (client, sql) = (&mut connection.client, sql_of(work));
+        if !client.has_unread_rows() && !client.is_connected() {
+            return self.end(client, Delivery::Unsent);
+        }
+        let ended = client.run_work(work, tag, &connection.interrupter);
+        note(client.take_trailer(), ended.is_ok());
+        // A statement with RETURNING has committed when it ends between two rows.
+        let reply = match ended {
+            Ok(QueryEnd::Whole(reply)) => Ok(reply),
+            Ok(QueryEnd::Interrupted) if may_return_written(sql) => Err(Error::OutcomeUnknown),
+            Ok(QueryEnd::Interrupted) => Err(Error::interrupted()),
+            Ok(QueryEnd::TooLarge) if may_return_written(sql) => Err(Error::returned_too_much()),
+            Ok(QueryEnd::TooLarge) => Err(Error::result_too_large()),
+            Err(error) => return self.failed(client, sql, &error, tag.is_some()),
+        };
+        self.replied(client, sql, reply)
+    }
+
+    /// Takes the error of a request that ran the statements `sql`.
+    pub(crate) fn failed(
+        &mut self,
+        client: &mut Client,
+        sql: &str,
+        error: &ClientError,
+        has_id: bool,
+    ) -> Delivery {
+        if error.ends_session() {
+            let delivery = match has_not_run(error) {
+                true => Delivery::Unsent,
+                false => Delivery::Lost { has_id },
+            };
+            return self.end(client, delivery);
+        }
+        match reply_of(client, error) {
+            // After some rows, these have another code on the wire.
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened) => {
+                self.end(client, Delivery::Unsent)
+            }
+            reply => self.replied(client, sql, reply),
+        }
+    }
+
+    /// Takes the result of a request that ran the statements `sql`.
+    pub(crate) fn replied(
+        &mut self,
+        client: &mut Client,
+        sql: &str,
+        reply: Result<Reply>,
+    ) -> Delivery {
+        self.track_transaction(client, sql, reply.is_err());
+        // The caller takes its transaction to be over.
+        if reply == Err(Error::OutcomeUnknown) && self.in_transaction() {
+            self.end(client, Delivery::Unsent);
+        }
+        Delivery::Replied {
+            reply,
+            transaction: Some(self.transaction),
+            is_guarded: false,
+        }
+    }
+
+    fn end(&mut self, client: &mut Client, delivery: Delivery) -> Delivery {
+        client.disconnect();
+        (self.transaction, self.has_ended) = (TransactionState::None, true);
+        delivery
+    }
+
+    /// Takes the transaction state from the last response. An older server does not report it, and
+    /// is probed if the state may have changed.
+    fn track_transaction(&mut self, client: &mut Client, sql: &str, has_failed: bool) {
+        if self.is_transaction {
+            return;
+        }
+        let was_open = self.in_transaction();
+        self.transaction = match client.reported_transaction() {
+            Some(state) => state,
+            None if has_failed || may_change_transaction(sql) => {
+                match (has_transaction(client), was_open && has_failed) {
+                    (false, _) => TransactionState::None,
+                    (true, true) => TransactionState::Open,
+                    (true, false) => TransactionState::Begun,
+                }
+            }
+            None if was_open => TransactionState::Open,
+            None => TransactionState::None,
+        };
+    }
+}
+
+/// Runs the statements that a new session needs.
+pub(crate) fn set_up(
+    client: &mut Client,
+    statements: &[String],
+) -> std::result::Result<(), ClientError> {
+    let run = |sql: &String| client.uninterrupted(|client| client.query(sql, &[]).map(drop));
+    statements.iter().try_for_each(run)
+}
+
+/// Whether an error that ends the session shows that the request had no effect.
+pub(crate) fn has_not_run(error: &ClientError) -> bool {
+    error.is_not_leader() || matches!(error, ClientError::NotConnected { .. })
+}
+
+/// The leader's reply that an error stands for.
+fn reply_of(client: &Client, error: &ClientError) -> Result<Reply> {
+    match error {
+        ClientError::Failure { code, .. } if *code == CODE_NOT_COMMITTED => Ok(Reply::NotCommitted),
+        ClientError::Failure { code, .. } if *code == CODE_EXPIRED => Ok(Reply::Expired),
+        ClientError::Failure { code, message } => {
+            let (code, message) = (*code, message.clone());
+            Err(client.typed_error(ClientError::Failure { code, message }))
+        }
+        error => Err(Error::misuse(
+            rusqlite::ffi::SQLITE_ERROR,
+            error.to_string(),
+        )),
+    }
+}
+
+/// Probes for an open transaction: SQLite rejects a second BEGIN.
+fn has_transaction(client: &mut Client) -> bool {
+    client.uninterrupted(|client| match client.execute("BEGIN DEFERRED", &[]) {
+        Ok(_) => {
+            // If this fails, the connection is lost, and the transaction with it.
+            let _ = client.execute("ROLLBACK", &[]);
+            false
+        }
+        Err(error) => !error.ends_session(),
+    })
+}

@@ -6,6 +6,11 @@ pub use ringlite_node::startup::settings;
 pub use ringlite_session::BorrowedTransaction;
 pub use ringlite_sql::users::hash_password;
 
+pub mod machine {
+    pub use ringlite_session::machine::*;
+    pub use ringlite_sql::settings::Settings;
+}
+
 pub mod sql {
     pub use ringlite_sql::borrowed_connection::BorrowedConnection;
     pub use ringlite_sql::direct::{Direct, DirectRows};

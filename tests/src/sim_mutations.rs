@@ -20,6 +20,48 @@ struct Mistake {
 
 const MISTAKES: &[Mistake] = &[
     Mistake {
+        what: "the rest of a lost transaction autocommits",
+        made_by: "Ringlite 0.3.0",
+        bugs: &[
+            (
+                "ParkedWriteOutlivesRollback",
+                "a write keeps waiting for the lock after its transaction's rollback",
+            ),
+            (
+                "WaitingWriteOutlivesRollback",
+                "a pipelined write keeps waiting for its session after the rollback",
+            ),
+            (
+                "LossReportedOnce",
+                "only the first request after a rollback is rejected",
+            ),
+            (
+                "SuccessReportsLoss",
+                "a successful reply is the only report of a later rollback",
+            ),
+            (
+                "UnsentCallOutlivesTransaction",
+                "a call that was issued before the caller saw the loss is sent after it",
+            ),
+            (
+                "DroppedCallNotChecked",
+                "an older leader has reported the loss only to a dropped call",
+            ),
+            (
+                "ReleaseEndsTransaction",
+                "the RELEASE of an inner savepoint counts as the caller's COMMIT",
+            ),
+        ],
+    },
+    Mistake {
+        what: "a transaction waits for itself",
+        made_by: "Ringlite 0.3.0",
+        bugs: &[(
+            "WaitsForOwnLock",
+            "a write queues behind the lock that its session has reserved",
+        )],
+    },
+    Mistake {
         what: "a retried write is applied twice",
         made_by: "",
         bugs: &[

@@ -11,6 +11,7 @@ use ringlite_replica::Input;
 use ringlite_replica::request::{Reply, RequestId, SessionId};
 use tempfile::TempDir;
 
+use super::callers::{self, Callers};
 use super::client::{Client, Wish};
 use super::clock::{TICK, UNIT_MICROSECONDS};
 use super::counters::{self, Counters};
@@ -45,6 +46,7 @@ pub(crate) struct Cluster {
     pub(super) clients: Vec<Client>,
     pub(super) follower_reads: BTreeMap<RequestId, FollowerRead>,
     pub(super) counters: Counters,
+    pub(super) callers: Callers,
     pub(super) network: Network,
     /// Who has said hello to whom, over the connection that there is.
     pub(super) connected: BTreeSet<(usize, usize)>,
@@ -111,6 +113,7 @@ impl Cluster {
             clients,
             follower_reads: BTreeMap::new(),
             counters: Counters::new(seed, &settings),
+            callers: Callers::new(seed, &settings),
             network: Network::new(),
             connected: BTreeSet::new(),
             snapshots: Snapshots::default(),
@@ -139,6 +142,7 @@ impl Cluster {
         }
         cluster.create_schema();
         cluster.create_counters();
+        cluster.create_ledger();
         cluster
     }
 
@@ -209,6 +213,7 @@ impl Cluster {
         self.snapshots.process_ended(at);
         self.operators.process_ended(at);
         self.counters_lose(at);
+        self.callers.lose(at);
         if self.is_stormy && self.random.per_mille(400) {
             let soon = self.now + self.random.between(1, 12);
             self.nodes[at].restarts_at = Some(soon);
@@ -310,6 +315,7 @@ impl Cluster {
             self.fulfil(at, wish);
         }
         self.step_counters();
+        self.step_callers();
         self.stream_snapshots();
         self.carry_on_stops();
         self.carry_on_changes();
@@ -523,7 +529,7 @@ impl Cluster {
     fn tell_replies(&mut self, at: usize) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let directory_name = self.directory.path().display().to_string();
-        for (id, reply) in std::mem::take(&mut self.nodes[at].replies) {
+        for (id, reply, transaction) in std::mem::take(&mut self.nodes[at].replies) {
             let Some(mut reply) = self.finish_follower_read(id, reply) else {
                 continue;
             };
@@ -540,6 +546,10 @@ impl Cluster {
             }
             if id.session == OPERATOR_SESSION {
                 self.operator_answered(id, reply);
+                continue;
+            }
+            if callers::SESSIONS.contains(&id.session.0) {
+                self.callers.answered(id, reply, transaction);
                 continue;
             }
             if counters::SESSIONS.contains(&id.session.0) {
@@ -663,6 +673,7 @@ impl Cluster {
     pub(crate) fn harvest(&self) -> Tally {
         let mut sum = self.tally.clone();
         sum.merge(&self.oracle.tally);
+        sum.merge(self.callers.tally());
         for node in &self.nodes {
             sum.merge(&node.tally);
         }

@@ -284,6 +284,7 @@ impl Cluster {
             cluster.clients.iter().all(Client::is_idle)
         });
         self.check_counters();
+        self.check_ledger();
         self.settle_members();
         self.check_handovers();
         self.finish_upgrade();

@@ -13,6 +13,7 @@
 mod adversary;
 mod atlas;
 mod bases;
+mod callers;
 mod client;
 mod clock;
 mod cluster;

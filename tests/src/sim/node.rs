@@ -9,7 +9,9 @@ use std::time::Duration;
 use ringlite_raft::{Configuration, FormatLevel, HardState, LogIndex, MemberRole, Message, NodeId};
 use ringlite_replica::deltas::Bases;
 use ringlite_replica::member::Member;
-use ringlite_replica::request::{Reply, Request, RequestId, SessionId, SessionOptions};
+use ringlite_replica::request::{
+    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
+};
 use ringlite_replica::{
     Config, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead, SnapshotOutcome, Step,
 };
@@ -187,7 +189,7 @@ pub(crate) struct Node {
     /// The checkers have looked at what is committed up to here.
     pub(crate) checked: LogIndex,
     pub(crate) sent: Vec<(NodeId, Message)>,
-    pub(crate) replies: Vec<(RequestId, ringlite::Result<Reply>)>,
+    pub(crate) replies: Vec<(RequestId, ringlite::Result<Reply>, TransactionState)>,
     /// Where the log is cut, for the checkers.
     pub(crate) cut: Option<LogIndex>,
     /// Snapshots that are to be sent, and to whom.
@@ -449,7 +451,7 @@ impl Node {
                     let stands_still = u64::from(now < self.stands_still_until);
                     self.tally.add(Kind::ReadBesideStandstill, stands_still);
                     process.pending.remove(&id);
-                    self.replies.push((id, Ok(reply)));
+                    self.replies.push((id, Ok(reply), TransactionState::None));
                 }
                 Read::Fails(id, request) => process.inbox.push_back(Input::Request {
                     id,
@@ -543,13 +545,17 @@ impl Node {
             }
             Effect::StopRun { session, reason } => process.databases.sql.stop(session, reason),
             Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames, now),
-            Effect::Reply { request, reply, .. } => {
+            Effect::Reply {
+                request,
+                reply,
+                transaction,
+            } => {
                 assert!(
                     process.pending.remove(&request),
                     "{request:?} has no such question: {reply:?}"
                 );
                 let reply = process.program.hears(request, reply);
-                self.replies.push((request, reply));
+                self.replies.push((request, reply, transaction));
             }
             Effect::Send { to, message, .. } => self.sent.push((to, message)),
             Effect::SaveHardState { io, hard_state } => {
@@ -618,7 +624,7 @@ impl Node {
                 let pages = process.databases.sql.pin_pages(database, &at, applied);
                 let digest = pages.and_then(|pages| pages.digest()).map(Reply::Digest);
                 assert!(process.pending.remove(&request));
-                self.replies.push((request, digest));
+                self.replies.push((request, digest, TransactionState::None));
             }
             Effect::Checkpoint { database, ends } => {
                 let tools = (&mut self.disk, &mut self.tally);

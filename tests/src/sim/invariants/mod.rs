@@ -16,12 +16,14 @@
 //! | equal applied index: equal bytes | promise 4 | `identical_databases` |
 //! | what was acknowledged to a client stays | promise 1 | `acknowledged_writes` |
 //! | what was refused, or never sent, is never seen | promise 2 | `no_phantom` |
+//! | aborted writes are never seen, and others once | promise 2 | `atomic_transactions` |
 //! | a read sees all that was told to anybody before it was asked | promise 2 | `fresh_reads` |
 //! | who reads without asking has all that is committed | promise 2 | `lone_leader` |
 //! | short histories of registers are linearizable | promise 2 | `linearizable` |
 
 pub(crate) mod acknowledged_entries;
 pub(crate) mod acknowledged_writes;
+pub(crate) mod atomic_transactions;
 pub(crate) mod durable_quorum;
 pub(crate) mod election_safety;
 pub(crate) mod format_level;

@@ -55,6 +55,10 @@ impl Tables {
         self.0.remove(&key(table, row));
     }
 
+    pub(super) fn remove_table(&mut self, table: &str) {
+        self.0.retain(|(name, _), _| name != table);
+    }
+
     /// In the order of their ids.
     pub(super) fn rows(&self, table: &str) -> impl Iterator<Item = (u64, &Value)> + use<'_> {
         let range = (table.to_owned(), 0)..=(table.to_owned(), u64::MAX);

@@ -41,7 +41,8 @@ pub(super) fn observe(world: &World<'_>) {
         let known = samples.newest_length(database);
         let is_excused = |since| {
             let troubles = world.troubles.between(since, time);
-            (troubles.iter()).any(|it| matches!(it, Trouble::LostObjects | Trouble::Takeover(_)))
+            troubles.contains(&Trouble::LostObjects(database))
+                || troubles.iter().any(|it| matches!(it, Trouble::Takeover(_)))
         };
         let problem = match state.map(|state| state.ledger.len() as u64) {
             Ok(length) => {
@@ -77,10 +78,10 @@ pub(super) fn check_is_current(world: &World<'_>, outcome: &Outcome) {
 pub(super) fn check_history(world: &World<'_>, outcomes: &[Outcome]) {
     let end = world.journal.now();
     let troubles = world.troubles.between(Time::ZERO, end);
-    let has_lost_objects = troubles.contains(&Trouble::LostObjects);
-    if let Err(error) = archive(world, &["verify"], None)
-        && !has_lost_objects
-    {
+    // A lost object affects only its own database.
+    let is_intact = |database| !troubles.contains(&Trouble::LostObjects(database));
+    let is_all_intact = DATABASES.into_iter().all(is_intact);
+    if is_all_intact && let Err(error) = archive(world, &["verify"], None) {
         world.journal.finding("verify", error);
     }
     for outcome in outcomes {
@@ -89,10 +90,18 @@ pub(super) fn check_history(world: &World<'_>, outcomes: &[Outcome]) {
                 (world.journal).finding(check, format_args!("{}: {error}", outcome.database));
             }
         };
-        report(
-            "real states",
-            check_moments(world, outcome, has_lost_objects),
-        );
+        if !is_all_intact && is_intact(outcome.database) {
+            let verified = archive(world, &["verify", outcome.database], None);
+            report("verify", verified.map(drop));
+        }
+        let list = match archive(world, &["list", "--json"], None) {
+            // It prints all ranges before it reports a lost object.
+            Err(output) if !is_all_intact => Ok(output),
+            list => list,
+        };
+        let may_fail = !is_intact(outcome.database);
+        let walked = list.and_then(|list| check_moments(world, outcome, list, may_fail));
+        report("real states", walked);
         for sample in world.store.samples.of(outcome.database) {
             report("restore at a time", check_time(world, outcome, sample, end));
         }
@@ -100,11 +109,12 @@ pub(super) fn check_history(world: &World<'_>, outcomes: &[Outcome]) {
 }
 
 /// Restores every moment of every timeline, from the last one back.
-fn check_moments(world: &World<'_>, outcome: &Outcome, may_fail: bool) -> Result<(), String> {
-    let list = archive(world, &["list", "--json"], None).or_else(|error| match may_fail {
-        true => Ok(error),
-        false => Err(error),
-    })?;
+fn check_moments(
+    world: &World<'_>,
+    outcome: &Outcome,
+    list: String,
+    may_fail: bool,
+) -> Result<(), String> {
     let ranges = serde_json::Deserializer::from_str(&list).into_iter().next();
     let ranges: Vec<Value> = ranges.and_then(Result::ok).ok_or(list)?;
     let mut count = 0;
@@ -179,7 +189,8 @@ fn check_time(
     let (is_fine, wall) = (age < setup.fine_retention, world.journal.wall_clock(at));
     // The coarse moment before the sample can be in an earlier timeline.
     let needed_since = if is_fine { written } else { Time::ZERO };
-    let is_lost = (world.troubles.between(needed_since, end)).contains(&Trouble::LostObjects);
+    let troubles = world.troubles.between(needed_since, end);
+    let is_lost = troubles.contains(&Trouble::LostObjects(outcome.database));
     let states = match candidates(world, outcome.database, wall) {
         Ok(states) => states,
         Err(_) if is_lost || !is_timed => return Ok(()),

@@ -15,20 +15,22 @@ pub(super) fn check(world: &World<'_>, outcome: &Outcome) {
     }
     if outcome.database == DATABASES[0] {
         world.expect("webhook copy", || {
-            let difference = outcome.tables.compare(&world.receiver.copy());
-            let has_all_writes = world.receiver.ledger_length() == outcome.ledger.len() as u64;
+            let (mut tables, mut copy) = (outcome.tables.clone(), world.receiver.copy());
             let warnings = &world.access.overview(0)?["status"]["warnings"];
             let mut warnings = warnings.as_array().into_iter().flatten();
-            match has_all_writes && warnings.any(|it| is_unavoidable_loss(world, it)) {
-                true => Ok(()),
-                false => difference,
+            if warnings.any(|it| is_unavoidable_loss(world, it)) {
+                for table in world.dropped_tables.lock().unwrap().iter() {
+                    tables.remove_table(table);
+                    copy.remove_table(table);
+                }
             }
+            tables.compare(&copy)
         });
     }
 }
 
 /// Whether a warning is that of a leader with a new disk, which cannot know the rows of a table
-/// that was dropped before it had mirrored them.
+/// that was dropped or renamed before it had mirrored them.
 pub(super) fn is_unavoidable_loss(world: &World<'_>, warning: &Value) -> bool {
     let troubles = world.troubles.between(Time::ZERO, Time::MAX);
     troubles.contains(&Trouble::LostDisk) && warning.to_string().contains("had mirrored its rows")

@@ -51,7 +51,7 @@ pub(super) fn unmount(fault: &mut Injection<'_>) {
 /// A clean-up script deletes the full copies of a database. The nodes must upload a new one.
 pub(super) fn lose_object(fault: &mut Injection<'_>) {
     let (world, database) = (fault.world, fault.choose(&DATABASES));
-    let _trouble = world.troubles.begin(Trouble::LostObjects);
+    let _trouble = world.troubles.begin(Trouble::LostObjects(database));
     let timelines = Path::new(&world.store.direct_url).join("databases");
     for timeline in entries(&timelines.join(database)) {
         for file in entries(&timeline.join("ltx/9")) {

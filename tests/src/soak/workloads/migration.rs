@@ -96,6 +96,10 @@ impl Migrator<'_> {
         if let Err(cause) = self.world.access.probe(node, "/livez") {
             return Err(Failure::Rejected(cause));
         }
+        if let ["DROP" | "ALTER", "TABLE", table, ..] = Vec::from_iter(sql.split(' '))[..] {
+            let mut dropped = self.world.dropped_tables.lock().unwrap();
+            dropped.insert(table.to_owned());
+        }
         let mut stream = Stream::new(self.world, &self.user, DATABASES[0]);
         stream.timeout = TIMEOUT / 3;
         stream.finish(node, sql)

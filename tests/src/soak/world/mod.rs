@@ -9,9 +9,10 @@ pub(super) mod store;
 pub(super) mod stream;
 pub(super) mod troubles;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::RwLock;
+use std::sync::{Mutex, RwLock};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -47,6 +48,8 @@ pub(super) struct World<'a> {
     pub(super) receiver: Receiver,
     pub(super) streams: Vec<Stream>,
     pub(super) history: History,
+    /// The names that a migration has dropped or renamed, or has tried to.
+    pub(super) dropped_tables: Mutex<BTreeSet<String>>,
     pub(super) troubles: Troubles<'a>,
     /// Ends the workloads and the observers.
     pub(super) is_quiet: Flag,
@@ -77,6 +80,7 @@ impl<'a> World<'a> {
             receiver: Receiver::new(&host),
             streams: DATABASES.map(Stream::new).into(),
             history: History::default(),
+            dropped_tables: Mutex::default(),
             troubles: Troubles::new(journal),
             is_quiet: Flag::default(),
             has_ended: Flag::default(),

@@ -14,8 +14,8 @@ pub(crate) enum Trouble {
     FullDisk(usize),
     /// A clock is wrong, so the backup cannot know the time of a state.
     WrongClock,
-    /// Objects of the backup were deleted.
-    LostObjects,
+    /// Objects in the backup of this database were deleted.
+    LostObjects(&'static str),
     /// This node runs a cluster of its own, which has taken the backup over.
     Takeover(usize),
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_lite::future::{block_on, poll_once, zip};
 use ringlite::local_cluster::free_addresses;
-use ringlite::{Database, Error, Node, ReadLevel, Statements, Tx};
+use ringlite::{Database, Error, Function, Node, ReadLevel, Statements, Tx};
 
 fn node() -> (tempfile::TempDir, Node) {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -24,6 +24,32 @@ fn count(database: &Database) -> i64 {
 
 fn insert(tx: &Tx<'_>, x: i64) -> ringlite::Result<()> {
     tx.execute("INSERT INTO t (x) VALUES (?)", (x,)).map(drop)
+}
+
+#[test]
+fn queries_and_transactions_run_on_the_calling_thread() {
+    const SQL: &str = "SELECT is_on_calling_thread()";
+    let caller = std::thread::current().id();
+    let function = Function::scalar("is_on_calling_thread", 0, move |_| {
+        Ok((std::thread::current().id() == caller).into())
+    });
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = Node::builder(data.path()).function(function).start();
+    let node = node.unwrap();
+    let database = node.database("app").unwrap();
+    let (yes, no) = (Ok(vec![1_i64]), Ok(vec![0_i64]));
+    // A single write runs on the node's threads, which shows that the function can tell.
+    let create = format!("CREATE TABLE t AS {SQL}");
+    database.execute(&create, ()).unwrap();
+    assert_eq!(database.query_as("SELECT * FROM t", ()), no);
+
+    assert_eq!(database.query_as(SQL, ()), yes);
+    assert_eq!(database.write(|tx| tx.query_as(SQL, ())), yes);
+    for level in [ReadLevel::Linearizable, ReadLevel::Leader, ReadLevel::LOCAL] {
+        assert_eq!(database.read(level, |tx| tx.query_as(SQL, ())), yes);
+    }
+    let transaction = database.begin().unwrap();
+    assert_eq!(transaction.query_as(SQL, ()), yes);
 }
 
 #[test]

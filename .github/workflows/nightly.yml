@@ -37,7 +37,7 @@ jobs:
             run: |
               source tests/prerequisites.sh
               install_packages
-              for release in ee7340a 1d1f9ef 19d996e; do
+              for release in ee7340a 1d1f9ef 19d996e 41da8851; do
                 git worktree add "/tmp/$release" "$release"
                 (cd "/tmp/$release" && cargo build -p ringlite)
                 cargo run -p ringlite-tests --bin upgrade -- \
@@ -77,7 +77,7 @@ jobs:
           done
       - name: Build the package of the previous release
         run: |
-          git worktree add ../released 19d996e
+          git worktree add ../released 41da8851
           cd ../released
           cargo build -p ringlite
           engine/packages/deb.sh target/debug/ringlite .

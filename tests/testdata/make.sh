@@ -83,6 +83,9 @@ change() {
     "$ringlite" restore "$address" "$name-restored" file
     "$ringlite" restore --replace "$address" "$name-replaced" file
     rm file
+    # The log then has a write record.
+    curl --silent --fail --noproxy '*' --header "Idempotency-Key: $name" \
+      "http://$address/db/execute?database=$name" --data '["UPDATE person SET height = 1.8"]'
   done >/dev/null
   give_up_a_restore
 }
@@ -135,7 +138,7 @@ pack() {
 make() {
   local archive=$1 end=$2 shards=$3 name
   shift 3
-  start data --shards "$shards"
+  start data --shards "$shards" --leader-priority 7
   for name in "$@"; do fill "$name"; done
   stop
   start data

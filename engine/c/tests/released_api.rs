@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 const CURRENT: &str = include_str!("../include/ringlite.h");
-const RELEASED: [&str; 2] = [
+const RELEASED: [&str; 3] = [
     include_str!("../../../tests/testdata/1d1f9ef/ringlite.h"),
     include_str!("../../../tests/testdata/19d996e/ringlite.h"),
+    include_str!("../../../tests/testdata/41da8851/ringlite.h"),
 ];
+const CURRENT_DQLITE: &str = include_str!("../../libdqlite/include/dqlite.h");
+const RELEASED_DQLITE: &str = include_str!("../../../tests/testdata/41da8851/dqlite.h");
 
 /// The constants, types and functions of a header, without comments and with normalised spacing.
 /// A struct is one declaration, so a new or moved field changes it.
@@ -21,6 +24,7 @@ fn declarations(header: &str) -> BTreeSet<String> {
         if line == "}" || is_ignored.iter().any(|start| line.starts_with(start)) {
             continue;
         }
+        let line = line.split(" /*").next().unwrap_or(line).trim_end();
         words.extend(line.split_whitespace());
         in_struct = (in_struct || line.ends_with('{')) && !line.starts_with('}');
         if line.starts_with("#define") || line.ends_with(';') && !in_struct {
@@ -30,12 +34,21 @@ fn declarations(header: &str) -> BTreeSet<String> {
     all
 }
 
+fn assert_is_kept(released: &str, current: &str, count_min: usize) {
+    let (released, current) = (declarations(released), declarations(current));
+    assert!(released.len() >= count_min, "{released:#?}");
+    let missing: Vec<_> = released.difference(&current).collect();
+    assert!(missing.is_empty(), "changed or removed: {missing:#?}");
+}
+
 #[test]
 fn every_released_declaration_is_unchanged() {
-    let current = declarations(CURRENT);
-    for released in RELEASED.map(declarations) {
-        assert!(released.len() > 70, "{released:#?}");
-        let missing: Vec<_> = released.difference(&current).collect();
-        assert!(missing.is_empty(), "changed or removed: {missing:#?}");
+    for released in RELEASED {
+        assert_is_kept(released, CURRENT, 71);
     }
+}
+
+#[test]
+fn every_released_declaration_of_libdqlite_is_unchanged() {
+    assert_is_kept(RELEASED_DQLITE, CURRENT_DQLITE, 30);
 }

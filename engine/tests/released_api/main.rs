@@ -16,6 +16,7 @@ mod members;
 mod node;
 mod since_19d996e;
 mod since_1d1f9ef;
+mod since_41da8851;
 mod storage_errors;
 mod traits;
 mod values;

@@ -54,6 +54,7 @@ mod read_levels;
 mod rebuilds;
 mod released_commands;
 mod released_data;
+mod released_sqlx;
 mod restarts;
 mod restore;
 mod seccomp;

@@ -10,9 +10,10 @@ use ringlite_tests::process;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 /// One line for each command: its words, then its own options.
-const RELEASED: [&str; 2] = [
+const RELEASED: [&str; 3] = [
     include_str!("../../testdata/1d1f9ef/options.txt"),
     include_str!("../../testdata/19d996e/options.txt"),
+    include_str!("../../testdata/41da8851/options.txt"),
 ];
 
 /// With `--help` at the end, nothing runs.

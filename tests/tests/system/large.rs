@@ -1,14 +1,15 @@
 //! A database much larger than a node's memory: loading it, reading it at random, committing while
 //! pages are moved into its file, restarting.
 //!
-//! `LARGE_MEGABYTES` sets its size (48 unless told), `LARGE_NODES` the number of nodes (1),
-//! `LARGE_READS` how many rows are read (2,000), `LARGE_SECONDS` how long it is committed to (2).
+//! For the test with the default settings, `LARGE_MEGABYTES` sets its size (320), `LARGE_NODES` the
+//! number of nodes (1), `LARGE_READS` how many rows are read (2,000), and `LARGE_SECONDS` how long
+//! it is committed to (2).
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::LocalCluster;
+use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Node, ReadLevel, Value, params};
 use ringlite_tests::{process, scene};
 
@@ -16,7 +17,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DATABASE: &str = "large";
 const ROW_BYTES: usize = 5_000;
 const ROWS_PER_STATEMENT: usize = 200;
-/// More than this a node may never hold in memory, however large its databases are.
+/// The most memory that a node with the default settings may use, however large its databases are.
 const ANONYMOUS_BYTES_MAX: u64 = 256 << 20;
 const RESTART_TIME_MAX: Duration = Duration::from_secs(2);
 /// What is committed within this behind a write into the file counts as beside a backfill.
@@ -152,14 +153,10 @@ fn read_in_process(cluster: &LocalCluster, rows: usize) {
     node.stop().unwrap();
 }
 
-#[test]
-fn a_database_larger_than_memory_is_loaded_read_and_restarted_with_little_of_it() {
-    let bytes = process::size("LARGE_MEGABYTES", 48) << 20;
-    let nodes = process::size("LARGE_NODES", 1);
-    let rows = bytes / ROW_BYTES;
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut cluster = scene::start(PROGRAM, directory.path(), nodes);
-    let mut client = scene::open(&mut cluster, DATABASE);
+/// Loads the rows and reads all their pages. Returns the most memory that a node has used.
+fn load_and_scan(cluster: &mut LocalCluster, rows: usize) -> u64 {
+    let (nodes, bytes) = (cluster.addresses().len(), rows * ROW_BYTES);
+    let mut client = scene::open(cluster, DATABASE);
     client
         .execute("CREATE TABLE t (id INTEGER PRIMARY KEY, data BLOB)", &[])
         .unwrap();
@@ -173,7 +170,7 @@ fn a_database_larger_than_memory_is_loaded_read_and_restarted_with_little_of_it(
         let last = (first + ROWS_PER_STATEMENT).min(rows);
         let values = [first, last, ROW_BYTES].map(|number| Value::Integer(number as i64));
         client.execute(insert, &values).unwrap();
-        most = most.max(anonymous_bytes(&cluster, nodes));
+        most = most.max(anonymous_bytes(cluster, nodes));
     }
     println!(
         "loaded {rows} rows, {} MiB, at {:.0} MiB/s; at most {} MiB anonymous",
@@ -181,8 +178,45 @@ fn a_database_larger_than_memory_is_loaded_read_and_restarted_with_little_of_it(
         mibps(bytes, began.elapsed()),
         most >> 20
     );
+    most.max(scan(cluster, rows))
+}
+
+/// Reads all pages of the rows. Returns the most memory that a node uses afterwards.
+fn scan(cluster: &mut LocalCluster, rows: usize) -> u64 {
+    let count = "SELECT count(*) FROM t WHERE substr(data, -1) IS NOT NULL";
+    let found = scene::integer(&mut scene::open(cluster, DATABASE), count);
+    assert_eq!(found, rows as i64);
+    anonymous_bytes(cluster, cluster.addresses().len())
+}
+
+#[test]
+fn a_database_of_twice_the_memory_setting_is_loaded_read_and_recovered() {
+    const MEMORY_BYTES: u64 = 48 << 20;
+    let rows = 2 * MEMORY_BYTES as usize / ROW_BYTES;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let memory = format!("--memory={}MiB", MEMORY_BYTES >> 20);
+    let launch = Launch::program(PROGRAM).with_arguments([memory.as_str()]);
+    let mut cluster = scene::launch_nodes(directory.path(), 1, launch);
+    let most = load_and_scan(&mut cluster, rows);
+    assert!(most < MEMORY_BYTES, "{most} bytes");
+    cluster.kill(1);
+    cluster.start_node(1).unwrap();
+    let recovered = scan(&mut cluster, rows);
+    assert!(recovered < MEMORY_BYTES, "{recovered} bytes");
+}
+
+#[test]
+fn a_database_larger_than_memory_is_loaded_read_and_restarted_with_little_of_it() {
+    let bytes = process::size("LARGE_MEGABYTES", 320) << 20;
+    assert!(bytes as u64 > ANONYMOUS_BYTES_MAX, "raise LARGE_MEGABYTES");
+    let nodes = process::size("LARGE_NODES", 1);
+    let rows = bytes / ROW_BYTES;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut cluster = scene::start(PROGRAM, directory.path(), nodes);
+    let most = load_and_scan(&mut cluster, rows);
     assert!(most < ANONYMOUS_BYTES_MAX, "{most} bytes");
     scene::assert_identical(&mut cluster, DATABASE);
+    let mut client = scene::open(&mut cluster, DATABASE);
 
     let length = "SELECT length(data) FROM t WHERE id = ?";
     read_at_random("a TCP client", rows, |id| {

@@ -152,9 +152,10 @@ fn peak_of_large_work(memory: &str, bytes: u64, requests: usize) -> u64 {
     })
 }
 
+/// The data is twice the setting, so any step that holds it in memory fails.
 #[test]
 fn large_work_stays_within_the_setting() {
-    assert!(peak_of_large_work("64MiB", 40_000_000, 10) < 64);
+    assert!(peak_of_large_work("64MiB", 128 << 20, 10) < 64);
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod large;
 mod leases;
 mod limits;
 mod links;
+mod list_append;
 mod log_compression;
 mod logins;
 mod long_statements;

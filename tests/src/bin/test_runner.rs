@@ -17,11 +17,15 @@ use serde_json::Value;
 
 /// A test that takes longer is killed.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The same in the deep stage. It is below the time for which `tests/run` accepts no output.
+const DEEP_TIMEOUT: Duration = Duration::from_secs(1080);
 /// Most tests that start nodes spend about half of their time waiting.
 const JOBS_PER_CORE: usize = 2;
 
 /// Parts of the names of the tests that only `--extended` runs, one on each line.
 const EXTENDED: &str = include_str!("../../extended.txt");
+/// The same for the deep stage. A name may follow its sizes, as `VARIABLE=VALUE`.
+const DEEP: &str = include_str!("../../deep.txt");
 /// Parts of the names of slow tests. They start first, in this order, and `--quick` skips them.
 const SLOW: &[&str] = &[
     "/system simulator::",
@@ -71,6 +75,12 @@ struct Arguments {
     /// Also run the tests in tests/extended.txt, as a filter does
     #[arg(long, conflicts_with = "quick")]
     extended: bool,
+    /// Run only the tests in tests/deep.txt, at the sizes that it sets
+    #[arg(long, conflicts_with_all = ["quick", "extended"])]
+    deep: bool,
+    /// Skip the tests in tests/deep.txt
+    #[arg(long, conflicts_with = "deep")]
+    without_deep: bool,
     /// How many tests run concurrently [default: two for each core]
     #[arg(long, env = "RINGLITE_TEST_JOBS")]
     jobs: Option<NonZero<usize>>,
@@ -84,6 +94,35 @@ struct Test {
     name: String,
     /// `DIRECTORY/TARGET NAME`.
     label: String,
+    /// The environment variables that set its size.
+    sizes: Vec<(&'static str, &'static str)>,
+    timeout: Duration,
+}
+
+/// A line of a list of tests.
+struct Entry {
+    sizes: Vec<(&'static str, &'static str)>,
+    /// A part of the tests' labels.
+    name: &'static str,
+}
+
+impl Entry {
+    fn parse(line: &'static str) -> Self {
+        let (mut sizes, mut name) = (Vec::new(), line);
+        while let Some((word, rest)) = name.split_once(' ')
+            && let Some(size) = word.split_once('=')
+        {
+            sizes.push(size);
+            name = rest;
+        }
+        Self { sizes, name }
+    }
+}
+
+impl AsRef<str> for Entry {
+    fn as_ref(&self) -> &str {
+        self.name
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -121,14 +160,15 @@ impl Test {
         let mut child = Command::new(&self.binary)
             .args(["--exact", &self.name])
             .current_dir(&self.directory)
+            .envs(self.sizes.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.as_file().try_clone()?)
             .stderr(log.as_file().try_clone()?)
             .spawn()?;
-        let ended = process::wait(&mut child, TIMEOUT);
+        let ended = process::wait(&mut child, self.timeout);
         let mut output = String::from_utf8_lossy(&fs::read(log.path())?).into_owned();
         if ended.is_none() {
-            output.push_str(&format!("killed after {TIMEOUT:?}"));
+            output.push_str(&format!("killed after {:?}", self.timeout));
         }
         Ok(Outcome::of(ended.flatten(), output))
     }
@@ -183,22 +223,50 @@ fn discover(artifacts: &Path) -> io::Result<Vec<Test>> {
             directory: directory.to_owned(),
             label: format!("{package}/{target} {name}"),
             name,
+            sizes: Vec::new(),
+            timeout: TIMEOUT,
         }));
     }
     Ok(tests)
 }
 
-/// The entries of [`EXTENDED`]. One that matches no test is an error.
-fn extended_names(tests: &[Test]) -> io::Result<Vec<&'static str>> {
-    let lines = EXTENDED.lines();
-    let names = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')));
-    let is_used = |name: &&str| tests.iter().any(|test| test.label.contains(name));
-    match names.iter().copied().find(|name| !is_used(name)) {
-        Some(name) => Err(io::Error::other(format!(
-            "no test matches `{name}`: correct it in tests/extended.txt"
+/// The entries of a list in `tests/`. One that matches no test is an error.
+fn entries(list: &'static str, file: &str, tests: &[Test]) -> io::Result<Vec<Entry>> {
+    let lines = list.lines();
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let entries = Vec::from_iter(lines.map(Entry::parse));
+    let is_used = |name| tests.iter().any(|test| test.label.contains(name));
+    match entries.iter().find(|entry| !is_used(entry.name)) {
+        Some(Entry { name, .. }) => Err(io::Error::other(format!(
+            "no test matches `{name}`: correct it in tests/{file}"
         ))),
-        None => Ok(names),
+        None => Ok(entries),
     }
+}
+
+/// The tests to run, in the order in which they start.
+fn select(mut tests: Vec<Test>, arguments: &Arguments) -> io::Result<Vec<Test>> {
+    let extended = entries(EXTENDED, "extended.txt", &tests)?;
+    let deep = entries(DEEP, "deep.txt", &tests)?;
+    if !arguments.filters.is_empty() {
+        tests.retain(|test| test.rank(&arguments.filters).is_some());
+    } else if !arguments.extended && !arguments.deep {
+        tests.retain(|test| test.rank(&extended).is_none());
+    }
+    if arguments.deep {
+        tests.retain_mut(|test| {
+            let entry = test.rank(&deep).map(|rank| &deep[rank]);
+            test.sizes = entry.map(|it| it.sizes.clone()).unwrap_or_default();
+            test.timeout = DEEP_TIMEOUT;
+            entry.is_some()
+        });
+        tests.sort_by_key(|test| test.rank(&deep));
+    } else {
+        tests.retain(|test| !arguments.without_deep || test.rank(&deep).is_none());
+        tests.retain(|test| !arguments.quick || test.rank(SLOW).is_none());
+        tests.sort_by_key(|test| test.rank(SLOW).unwrap_or(SLOW.len()));
+    }
+    Ok(tests)
 }
 
 fn run_all(tests: &[Test], jobs: usize) -> Vec<Outcome> {
@@ -214,15 +282,7 @@ fn run_all(tests: &[Test], jobs: usize) -> Vec<Outcome> {
 
 fn main() -> io::Result<ExitCode> {
     let arguments = Arguments::parse();
-    let mut tests = discover(&arguments.artifacts)?;
-    if arguments.filters.is_empty() {
-        let extended = extended_names(&tests)?;
-        tests.retain(|test| arguments.extended || test.rank(&extended).is_none());
-    } else {
-        tests.retain(|test| test.rank(&arguments.filters).is_some());
-    }
-    tests.retain(|test| !arguments.quick || test.rank(SLOW).is_none());
-    tests.sort_by_key(|test| test.rank(SLOW).unwrap_or(SLOW.len()));
+    let tests = select(discover(&arguments.artifacts)?, &arguments)?;
     let is_exclusive = |test: &Test| test.rank(EXCLUSIVE).is_some();
     let (exclusive, concurrent): (Vec<_>, Vec<_>) = tests.into_iter().partition(is_exclusive);
     let jobs = match arguments.jobs {

@@ -3,6 +3,7 @@
 //! A stream is a session on the leader. Other nodes relay its requests, so a baton is valid at any
 //! node, and clients need not reach the leader's address.
 
+mod baton;
 mod chain;
 mod errors;
 mod execution;
@@ -29,12 +30,12 @@ use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
 use ringlite_syntax::tokens::is_one_of;
 
+use self::baton::{Baton, State};
 use self::errors::Problem;
 use self::execution::Execution;
 use self::request::{Parsed, Request};
 use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
-use self::streams::{Baton, State};
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};

@@ -469,8 +469,8 @@ pub struct Batch {
     /// Whether they stand for separate requests, each sent only if the one before has succeeded.
     /// The first failure ends the batch without a rollback, and each has its own timeout.
     pub is_chain: bool,
-    /// Whether `last_insert_rowid()` and `changes()` start at 0, for a session's new client.
-    pub resets_counts: bool,
+    /// The counts to continue from, for a session's new client.
+    pub counts: Option<SessionCounts>,
     /// Whether a query whose rows are discarded still returns its columns.
     pub keeps_columns: bool,
     /// Whether the client may continue in another session, so that a final `PRAGMA foreign_keys`
@@ -493,7 +493,7 @@ impl Batch {
             time_max: None,
             keeps_transaction: false,
             is_chain: false,
-            resets_counts: false,
+            counts: None,
             keeps_columns: false,
             leaves_marks: false,
             meter: None,
@@ -573,6 +573,8 @@ pub enum Reply {
         answers: Vec<(StatementResult, Nanoseconds)>,
         /// Whether the session may have private state, such as a temporary table.
         has_state: bool,
+        /// The session's counts after the batch.
+        counts: SessionCounts,
     },
     /// A digest of a database.
     Digest(Digest),
@@ -614,6 +616,15 @@ pub struct Executed {
     pub last_insert_rowid: i64,
     /// Rows changed by the session's last INSERT, UPDATE or DELETE.
     pub changes: u64,
+}
+
+/// The counters that SQLite keeps for a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionCounts {
+    /// `last_insert_rowid()`.
+    pub last_insert_rowid: i64,
+    /// `changes()` and `total_changes()`.
+    pub changes: (i64, i64),
 }
 
 /// A digest of a database at one applied index, to compare replicas.

@@ -340,7 +340,9 @@ impl BatchRunner {
             match self.call(&session.0, database, request).await {
                 // The node has lost and regained leadership, or the database was replaced.
                 Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}
-                Ok(Reply::Batch { answers, has_state }) => {
+                Ok(Reply::Batch {
+                    answers, has_state, ..
+                }) => {
                     // The next request must not see this one's temporary tables.
                     if !has_state {
                         pool.put_back(session, Instant::now());

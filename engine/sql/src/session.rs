@@ -40,7 +40,7 @@ use std::sync::Arc;
 use attached::Attachments;
 use change_capture::ChangeCapture;
 use configuration::Configuration;
-use connection::{SessionConnection, SessionCounts};
+use connection::SessionConnection;
 use cursor::Cursor;
 use deletion::Deletion;
 pub(super) use exclusive::Running;
@@ -51,7 +51,7 @@ use rebuild::Rebuilds;
 use recording::Recording;
 use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
-    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionOptions, Work},
+    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionCounts, SessionOptions, Work},
 };
 use ringlite_vfs::Database;
 use rusqlite::ffi;
@@ -230,9 +230,9 @@ impl SqlSession {
 
     fn run_work(&mut self, mut work: Work) -> Outcome {
         if let Work::Batch(batch) = &mut work
-            && std::mem::take(&mut batch.resets_counts)
+            && let Some(counts) = batch.counts.take()
         {
-            self.connection.set_counts(SessionCounts::default());
+            self.connection.set_counts(counts);
         }
         if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
             if let Err(error) = self.end_query() {

@@ -2,10 +2,10 @@
 
 use ringlite_replica::rows::{PackedRows, ValueRef};
 
+use super::baton::Baton;
 use super::errors::Problem;
 use super::execution::{Answer, Description};
 use super::prepared::{Outcome, Output};
-use super::streams::Baton;
 use crate::responses::Response;
 use crate::results::{JsonWriter, respond};
 

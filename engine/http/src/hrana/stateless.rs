@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringlite_api::StatementKind;
 use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, BatchUse, StatementResult};
+use ringlite_replica::request::{Batch, BatchUse, SessionCounts, StatementResult};
 use ringlite_session::{BatchMemory, BatchResults};
 
 use super::execution::{Answer, done};
@@ -79,7 +79,7 @@ impl Stateless {
     /// Its batch, and the memory of that batch's results.
     pub(super) fn batch(&self, request_bytes: usize) -> (Batch, Arc<BatchMemory>) {
         let (mut batch, memory) = self.steps[0].batch(request_bytes);
-        batch.resets_counts = true;
+        batch.counts = Some(SessionCounts::default());
         match self.commit {
             Some(commit) => {
                 let inner = self.steps[1..commit].iter();

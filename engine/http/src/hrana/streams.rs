@@ -1,20 +1,20 @@
-//! The open streams of this node, and the batons that continue them.
+//! The open streams of this node.
 //!
 //! All threads share one table: its limit is per node, and a stream's large requests run on the
 //! HTTP thread while its others run on its shard.
 
 use std::collections::{HashMap, VecDeque};
-use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::Account;
+use ringlite_replica::request::{Account, SessionCounts};
 use ringlite_runtime::executor;
 use ringlite_session::StreamSession;
 use ringlite_sql::users::{Permissions, Users};
 use rustix::rand::{GetRandomFlags, getrandom};
 
+use super::baton::{Baton, SERIALS, State};
 use super::errors::Problem;
 
 /// Each has a session of about 150 KB.
@@ -26,61 +26,6 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(5);
 const RETIRED_MAX: usize = 4_096;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The client's token for the next request of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Baton {
-    /// Random, so that it cannot be guessed.
-    id: u128,
-    /// The number of the request.
-    serial: u64,
-    /// A client that lies about it gains nothing.
-    pub(super) state: State,
-}
-
-/// What the last request has left in a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
-    /// Nothing, so a new stream continues this one if it has ended.
-    Replaceable,
-    InTransaction,
-    /// Stored SQL, PRAGMAs or temporary tables.
-    Other,
-}
-
-impl fmt::Display for Baton {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = match self.state {
-            State::Replaceable => 'c',
-            State::InTransaction => 't',
-            State::Other => 's',
-        };
-        write!(out, "{:032x}-{}-{state}", self.id, self.serial)
-    }
-}
-
-impl FromStr for Baton {
-    type Err = Problem;
-
-    fn from_str(text: &str) -> Result<Self, Problem> {
-        let parse = || {
-            let (id, rest) = text.split_once('-')?;
-            let (serial, state) = rest.split_once('-')?;
-            Some(Self {
-                id: u128::from_str_radix(id, 16).ok()?,
-                serial: serial.parse().ok()?,
-                state: match state {
-                    "c" => State::Replaceable,
-                    "t" => State::InTransaction,
-                    "s" => State::Other,
-                    _ => return None,
-                },
-            })
-        };
-        let message = "the baton is invalid: send that of the last response, or null";
-        parse().ok_or_else(|| Problem::new("BATON_INVALID", message))
-    }
-}
 
 /// The state of a stream.
 pub(super) struct Stream {
@@ -104,11 +49,12 @@ impl Stream {
     }
 
     fn state(&self) -> State {
-        let is_new = (self.session.as_ref()).is_some_and(StreamSession::is_replaceable);
-        match self.in_transaction() {
-            true => State::InTransaction,
-            false if is_new && self.texts.is_empty() => State::Replaceable,
-            false => State::Other,
+        match &self.session {
+            _ if self.in_transaction() => State::InTransaction,
+            Some(session) if session.is_replaceable() && self.texts.is_empty() => {
+                State::with_counts(session.counts())
+            }
+            _ => State::Other,
         }
     }
 }
@@ -125,7 +71,7 @@ struct Slot {
 impl Slot {
     fn has_expired(&self, idle_max: Duration, replaceable_idle_max: Duration) -> bool {
         (self.idle.as_ref()).is_some_and(|(stream, used_at)| match stream.state() {
-            State::Replaceable => used_at.elapsed() >= replaceable_idle_max,
+            State::Replaceable(_) => used_at.elapsed() >= replaceable_idle_max,
             _ => used_at.elapsed() >= idle_max,
         })
     }
@@ -136,9 +82,9 @@ pub(crate) struct Streams(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    slots: HashMap<u128, Slot>,
+    slots: HashMap<u64, Slot>,
     /// The ids that were closed or replaced most recently, whose batons must not open a stream.
-    retired: VecDeque<u128>,
+    retired: VecDeque<u64>,
     /// The version of the users with which the idle streams were last checked.
     users_version: u64,
     /// Whether [`Streams::expire`] is running.
@@ -151,13 +97,13 @@ pub(super) struct Lease {
     place: Option<Place>,
     streams: Arc<Streams>,
     /// The id in the request's baton.
-    continued: Option<u128>,
+    continued: Option<u64>,
 }
 
 /// Frees a slot unless its stream is back in it.
 struct Place {
     streams: Arc<Streams>,
-    id: u128,
+    id: u64,
 }
 
 impl Drop for Place {
@@ -188,6 +134,7 @@ impl Streams {
             self.end_unauthorized(users);
         }
         let baton = baton.map(Baton::from_str).transpose()?;
+        let mut counts = SessionCounts::default();
         if let Some(baton) = baton {
             if let Some(stream) = self.take(baton, owner)? {
                 let place = Some(self.place(baton.id));
@@ -196,13 +143,14 @@ impl Streams {
             if self.lock().retired.contains(&baton.id) {
                 return Err(Problem::baton_reused());
             }
-            if baton.state != State::Replaceable {
-                return Err(Problem::stream_expired());
-            }
+            counts = match baton.state {
+                State::Replaceable(counts) => counts,
+                State::InTransaction | State::Other => return Err(Problem::stream_expired()),
+            };
         }
         let place = (!closes).then(|| self.add(users, owner)).transpose()?;
         let stream = Stream {
-            session: Some(StreamSession::new(owner.0, owner.1)),
+            session: Some(StreamSession::new(owner.0, owner.1, counts)),
             texts: HashMap::new(),
             is_read_only: false,
             is_aborted: false,
@@ -225,7 +173,7 @@ impl Streams {
         }
     }
 
-    fn retire(&self, id: u128) {
+    fn retire(&self, id: u64) {
         let retired = &mut self.lock().retired;
         if retired.len() == RETIRED_MAX {
             retired.pop_front();
@@ -246,7 +194,7 @@ impl Streams {
         let Some((stream, _)) = slot.idle.take_if(|_| slot.serial == baton.serial) else {
             return Err(Problem::baton_reused());
         };
-        slot.serial += 1;
+        slot.serial = (slot.serial + 1) % SERIALS;
         Ok(Some(stream))
     }
 
@@ -265,7 +213,7 @@ impl Streams {
         {
             slots.remove(&id);
         }
-        let mut id = [0; size_of::<u128>()];
+        let mut id = [0; size_of::<u64>()];
         if slots.len() >= STREAMS_MAX || getrandom(&mut id, GetRandomFlags::empty()).is_err() {
             return Err(Problem::too_many_streams());
         }
@@ -275,7 +223,7 @@ impl Streams {
             serial: 0,
             idle: None,
         };
-        let id = u128::from_le_bytes(id);
+        let id = u64::from_le_bytes(id);
         slots.insert(id, slot);
         if !std::mem::replace(&mut table.is_watched, true) {
             executor::spawn(Arc::clone(self).expire(Arc::clone(users))).detach();
@@ -283,7 +231,7 @@ impl Streams {
         Ok(self.place(id))
     }
 
-    fn place(self: &Arc<Self>, id: u128) -> Place {
+    fn place(self: &Arc<Self>, id: u64) -> Place {
         let streams = Arc::clone(self);
         Place { streams, id }
     }
@@ -315,7 +263,7 @@ impl Streams {
 
 /// The stream that ends so that `account` can open one at the limit: the longest idle one of the
 /// account that holds most. No account yields to one that would then hold more.
-fn yielding(slots: &HashMap<u128, Slot>, account: Account) -> Option<u128> {
+fn yielding(slots: &HashMap<u64, Slot>, account: Account) -> Option<u64> {
     let mut held = HashMap::<Account, usize>::new();
     for slot in slots.values() {
         *held.entry(slot.account).or_default() += 1;

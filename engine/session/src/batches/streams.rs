@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringlite_replica::Error;
-use ringlite_replica::request::{Account, Batch, BatchUse, Reply, Request, Work};
+use ringlite_replica::request::{Account, Batch, BatchUse, Reply, Request, SessionCounts, Work};
 
 use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
 use crate::machine::{Attempted, Failure};
@@ -17,11 +17,16 @@ pub struct StreamSession {
     /// `None` before the first statement.
     open: Option<(PooledSession, Arc<Pool>)>,
     has_state: bool,
+    /// As of the last batch that has returned its results.
+    counts: SessionCounts,
+    /// Whether the open session has taken them over. Until then it has those of another client.
+    has_sent_counts: bool,
 }
 
 impl StreamSession {
-    /// A session that opens its database, or creates it, with its first statement.
-    pub fn new(account: Account, database: &str) -> Self {
+    /// A session that opens its database, or creates it, with its first statement. It continues
+    /// from the `counts` of the session that it replaces.
+    pub fn new(account: Account, database: &str, counts: SessionCounts) -> Self {
         Self {
             key: PoolKey {
                 is_interactive: true,
@@ -29,6 +34,8 @@ impl StreamSession {
             },
             open: None,
             has_state: false,
+            counts,
+            has_sent_counts: false,
         }
     }
 
@@ -37,7 +44,13 @@ impl StreamSession {
         (self.open.as_ref()).is_some_and(|((session, _), _)| session.in_transaction())
     }
 
-    /// Whether a new session could replace it: it has no transaction, PRAGMA or temporary table.
+    /// Its `last_insert_rowid()`, `changes()` and `total_changes()`.
+    pub fn counts(&self) -> SessionCounts {
+        self.counts
+    }
+
+    /// Whether a new session with its counts could replace it: it has no transaction, PRAGMA or
+    /// temporary table.
     pub fn is_replaceable(&self) -> bool {
         !self.has_state && !self.in_transaction()
     }
@@ -60,7 +73,7 @@ impl StreamSession {
         batch.keeps_transaction = true;
         let was_replaceable = self.is_replaceable();
         loop {
-            batch.resets_counts = self.open.is_none();
+            batch.counts = (!self.has_sent_counts).then_some(self.counts);
             let is_new = self.open(runner).await?;
             let Some(((session, _), _)) = &self.open else {
                 unreachable!("it was just opened");
@@ -68,8 +81,12 @@ impl StreamSession {
             runner.shard(&self.key.database)?;
             let request = Request::Sql(Work::Batch(batch.clone()));
             let error = match runner.call(session, &self.key.database, request).await {
-                Ok(Reply::Batch { answers, has_state }) => {
-                    self.has_state = has_state;
+                Ok(Reply::Batch {
+                    answers,
+                    has_state,
+                    counts,
+                }) => {
+                    (self.has_state, self.counts, self.has_sent_counts) = (has_state, counts, true);
                     return Ok(Ok(answers));
                 }
                 Ok(other) => unreachable!("a batch has the reply {other:?}"),
@@ -82,7 +99,7 @@ impl StreamSession {
                 Error::NoDatabaseOpened | Error::DatabaseGone { .. }
                     if was_replaceable && !is_new =>
                 {
-                    (self.open, self.has_state) = (None, false);
+                    (self.open, self.has_state, self.has_sent_counts) = (None, false, false);
                 }
                 Error::NoDatabaseOpened => return Err(Failure::NotExecuted),
                 Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. } => {

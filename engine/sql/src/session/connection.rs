@@ -5,7 +5,8 @@ use std::ffi::{CStr, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_replica::{DatabaseId, Error, Positions, request::Executed};
+use ringlite_replica::request::{Executed, SessionCounts};
+use ringlite_replica::{DatabaseId, Error, Positions};
 use ringlite_runtime::statements::Tracker;
 use ringlite_vfs::Database;
 use rusqlite::config::DbConfig;
@@ -19,14 +20,6 @@ use crate::schemas::SessionDatabase;
 use crate::settings::Environment;
 use crate::statement::{InternalStatements, Statement, Step};
 use crate::watch::{Stopper, Watch};
-
-/// The counters that SQLite keeps for a connection.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct SessionCounts {
-    pub(super) last_insert_rowid: i64,
-    /// `changes()` and `total_changes()`.
-    pub(super) changes: (i64, i64),
-}
 
 /// An internal statement that begins or ends a transaction.
 #[derive(Clone, Copy)]

@@ -3,13 +3,13 @@
 use ringlite_raft::FormatLevel;
 use ringlite_replica::{
     request::{
-        Batch, Executed, Nanoseconds, Outcome, RecordedWork, Reply, RowLimit, Source,
-        StatementResult, Work,
+        Batch, Executed, Nanoseconds, Outcome, RecordedWork, Reply, RowLimit, SessionCounts,
+        Source, StatementResult, Work,
     },
     writes::WriteId,
 };
 
-use super::connection::{SessionConnection, SessionCounts};
+use super::connection::SessionConnection;
 use super::replay::check_replay;
 use crate::access::Access;
 use crate::authorizer;
@@ -207,8 +207,11 @@ pub(super) fn batch_reply(
     connection: &SessionConnection,
     answers: Vec<(StatementResult, Nanoseconds)>,
 ) -> Reply {
-    let has_state = authorizer::has_state(connection.sqlite());
-    Reply::Batch { answers, has_state }
+    Reply::Batch {
+        answers,
+        has_state: authorizer::has_state(connection.sqlite()),
+        counts: connection.counts(),
+    }
 }
 
 /// The user to store with a key. The key's hash covers only the name, which can be reused.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::request::{Batch, BatchUse, Source, Work};
+use ringlite_replica::request::{Batch, BatchUse, SessionCounts, Source, Work};
 use ringlite_syntax::statement_text::looks_like_lone_write;
 
 use super::SqlSession;
 use super::configuration::has_initial_settings;
-use super::connection::SessionCounts;
 use crate::authorizer;
 
 /// A longer text runs on its own connection. It probably contains its values, and would evict

@@ -83,10 +83,16 @@ fn a_transaction_continues_at_any_node_and_a_baton_is_good_once() {
 }
 
 #[test]
-fn after_a_failover_the_rest_of_a_transaction_is_not_executed() {
+fn after_a_failover_the_rest_of_a_transaction_is_not_executed_and_counts_continue() {
     let (_directory, mut nodes) = three_nodes();
     let (leader, follower) = leader_and_follower(&nodes);
-    let idle = run(&follower, &Value::Null, &["CREATE TABLE t (a)"]);
+    let writes = [
+        "CREATE TABLE t (a)",
+        "CREATE TABLE u (a INTEGER PRIMARY KEY)",
+        "INSERT INTO u VALUES (1), (2), (3)",
+        "INSERT INTO u VALUES (4), (-7)",
+    ];
+    let idle = run(&follower, &Value::Null, &writes);
     let open = run(
         &follower,
         &Value::Null,
@@ -95,8 +101,12 @@ fn after_a_failover_the_rest_of_a_transaction_is_not_executed() {
     nodes.kill(leader);
     let rest = post(&follower, &open, &[execute("INSERT INTO t VALUES (2)")]);
     assert_rejected(&rest, 400, "STREAM_EXPIRED");
-    run(&follower, &idle, &["INSERT INTO t VALUES (3)"]);
-    assert_eq!(values(&follower, "SELECT a FROM t"), json!([[3]]));
+    let counts = "INSERT INTO t VALUES (last_insert_rowid()), (changes()), (total_changes())";
+    run(&follower, &idle, &[counts]);
+    assert_eq!(
+        values(&follower, "SELECT a FROM t"),
+        json!([[-7], [2], [5]])
+    );
 }
 
 #[test]

@@ -36,6 +36,8 @@ struct State {
     flip: Option<Flip>,
     flipped: usize,
     connections: usize,
+    /// The connection that next carries this text from the node is cut.
+    lost: Option<&'static str>,
 }
 
 /// Listens in the place of a node. It lives as long as the process.
@@ -109,6 +111,11 @@ impl Proxy {
         };
     }
 
+    /// Cuts the connection on which the node next sends this text, before it is passed on.
+    pub fn lose(&self, text: &'static str) {
+        lock(&self.state).lost = Some(text);
+    }
+
     /// Delays everything on its way to the node, from now on.
     pub fn delay(&self, time: Duration) {
         self.delay_ms
@@ -159,14 +166,14 @@ fn pass_on(mut caller: TcpStream, to: &str, proxy: &Proxy) -> io::Result<()> {
     caller.read_exact(&mut first)?;
     if first != MAGIC {
         node.write_all(&first)?;
-        return both_ways(caller, node);
+        return both_ways(caller, node, Arc::clone(state));
     }
     let mut hello = [0; HELLO_BYTES];
     hello[..first.len()].copy_from_slice(&first);
     caller.read_exact(&mut hello[first.len()..])?;
     if hello[PURPOSE_AT] != SNAPSHOT {
         node.write_all(&hello)?;
-        return both_ways(caller, node);
+        return both_ways(caller, node, Arc::clone(state));
     }
     lock(state).connections += 1;
     tamper(state, false, HELLO, &mut hello);
@@ -213,10 +220,32 @@ fn pass_frames(
     }
 }
 
-fn both_ways(mut caller: TcpStream, mut node: Counted) -> io::Result<()> {
+/// Passes on what the node sends, up to the text that is to be lost.
+fn pass_responses(
+    from: &mut TcpStream,
+    to: &mut TcpStream,
+    state: &Mutex<State>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let length = from.read(&mut buffer)?;
+        let bytes = &buffer[..length];
+        let has = |text: &mut &str| {
+            bytes
+                .windows(text.len())
+                .any(|part| part == text.as_bytes())
+        };
+        if bytes.is_empty() || lock(state).lost.take_if(has).is_some() {
+            return Ok(());
+        }
+        to.write_all(bytes)?;
+    }
+}
+
+fn both_ways(mut caller: TcpStream, mut node: Counted, state: Arc<Mutex<State>>) -> io::Result<()> {
     let (mut from, mut back) = (node.stream.try_clone()?, caller.try_clone()?);
     let answers = thread::spawn(move || {
-        let passed = io::copy(&mut from, &mut back);
+        let passed = pass_responses(&mut from, &mut back, &state);
         hang_up(&from, &back);
         passed
     });

@@ -7,6 +7,7 @@ mod baton;
 mod chain;
 mod errors;
 mod execution;
+mod lost_response;
 mod output;
 mod prepared;
 mod request;
@@ -37,7 +38,7 @@ use self::request::{Parsed, Request};
 use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
-use super::relay::{CommitsNothing, Forwardable, HasPosition};
+use super::relay::{Attempt, Attempts, CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
@@ -132,7 +133,11 @@ async fn try_serve(
         (None, Some(_)) => WriteId::Automatic,
         (None, None) => WriteId::None,
     };
+    if stateless.is_none() && !context.is_forwarded {
+        request.parts.extensions.insert(Attempts::random());
+    }
     let call = Call {
+        relayed: Attempt::of(&request.parts.headers).filter(|_| context.is_forwarded),
         http,
         context,
         database,
@@ -142,6 +147,7 @@ async fn try_serve(
     };
     let attempt = async |tag| call.attempt(tag).await;
     let response = route(http, context, (database, id), request, attempt).await;
+    let response = call.end_stream_if_lost(request, response).await;
     let mut response = response.inspect_err(|error| context.report_denial(http, error))?;
     if let Some(shard) = http.router.shard(database) {
         positions::add(&mut response, shard);
@@ -237,6 +243,8 @@ struct Call<'a> {
     is_cursor: bool,
     parsed: Parsed,
     stateless: Option<Stateless>,
+    /// Set if another node has relayed it.
+    relayed: Option<Attempt>,
 }
 
 impl Call<'_> {
@@ -273,12 +281,8 @@ impl Call<'_> {
         }
         let closes = matches!(requests.last(), Some(Request::Close));
         let owner = (account, self.database);
-        let mut lease = match self
-            .http
-            .shared
-            .streams
-            .lease(users, baton.as_deref(), owner, closes)
-        {
+        let (streams, baton) = (&self.http.shared.streams, baton.as_deref());
+        let mut lease = match streams.lease(users, baton, owner, self.relayed, closes) {
             Ok(lease) => lease,
             Err(problem) => return Ok(problem.response()),
         };
@@ -297,7 +301,7 @@ impl Call<'_> {
 pub(super) fn parse_anything(bytes: &[u8]) {
     drop((request::parse(bytes, false), request::parse(bytes, true)));
     if let Ok(text) = std::str::from_utf8(bytes) {
-        drop(parse_path(text));
+        drop((parse_path(text), Attempt::parse(text)));
         if let Ok(baton) = text.parse::<Baton>() {
             assert_eq!(baton.to_string().parse().ok(), Some(baton));
         }

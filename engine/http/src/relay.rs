@@ -3,6 +3,7 @@
 //! This is the transport of a [`Route`](ringlite_session::Route). The leader parses the request
 //! itself, so a follower buffers no large result, and a Hrana baton is valid at every node.
 
+mod attempts;
 mod connections;
 pub(super) mod link;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+pub(super) use attempts::{Attempt, Attempts};
 pub(super) use connections::ConnectionPool;
 use data_encoding::HEXLOWER;
 use futures_lite::FutureExt as _;
@@ -106,6 +108,9 @@ impl Relayed<'_> {
             if let Some(value) = original.headers.get(name) {
                 head.headers.insert(name, value.clone());
             }
+        }
+        if let Some(attempts) = original.extensions.get::<Attempts>() {
+            attempts.begin(&mut head.headers);
         }
         if let Some(tag) = self.tag.filter(|_| knows_tags) {
             let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));

@@ -64,10 +64,11 @@ impl Problem {
         }
     }
 
-    /// Go's `database/sql` retries after this code, so it is only for what was not executed.
+    /// Go's `database/sql` retries after this code, so it is only for what had no effect.
     pub(super) fn stream_expired() -> Self {
-        let message = "the stream has ended, because it was idle or the leader has changed. This \
-                       request was not executed: retry the transaction, unless its COMMIT was sent";
+        let message = "the stream has ended, because it was idle, the leader has changed, or the \
+                       connection to the leader broke. This request had no effect: retry the \
+                       transaction, unless its COMMIT was sent";
         Self::new("STREAM_EXPIRED", message)
     }
 

@@ -16,6 +16,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::baton::{Baton, SERIALS, State};
 use super::errors::Problem;
+use crate::relay::Attempt;
 
 /// Each has a session of about 150 KB.
 const STREAMS_MAX: usize = 512;
@@ -25,6 +26,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// At the limit, a new stream ends one of its own user that has been idle for this long.
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(5);
 const RETIRED_MAX: usize = 4_096;
+const RETRIES_MAX: usize = 512;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a stream.
@@ -64,6 +66,8 @@ struct Slot {
     database: String,
     /// That of the only valid baton.
     serial: u64,
+    /// Its last request, if another node has relayed that.
+    relayed: Option<Attempt>,
     /// The stream and the time of its last request; `None` while a request runs.
     idle: Option<(Stream, Instant)>,
 }
@@ -85,10 +89,37 @@ struct Table {
     slots: HashMap<u64, Slot>,
     /// The ids that were closed or replaced most recently, whose batons must not open a stream.
     retired: VecDeque<u64>,
+    /// The most recent retries of relayed requests, whose earlier attempts may still arrive.
+    retries: VecDeque<Attempt>,
     /// The version of the users with which the idle streams were last checked.
     users_version: u64,
     /// Whether [`Streams::expire`] is running.
     is_watched: bool,
+}
+
+impl Table {
+    /// Ends the stream in which an earlier attempt of a relayed request has run. Its response is
+    /// lost, so the request's `baton` does not count as used.
+    fn end_earlier_attempt(
+        &mut self,
+        attempt: Attempt,
+        baton: Option<Baton>,
+    ) -> Result<(), Problem> {
+        if self.retries.iter().any(|retry| retry.supersedes(attempt)) {
+            return Err(Problem::stream_expired());
+        }
+        if attempt.is_retry() {
+            let is_lost = |slot: &Slot| slot.relayed.is_some_and(|last| attempt.supersedes(last));
+            self.slots.retain(|_, slot| !is_lost(slot));
+            self.retired
+                .retain(|id| baton.is_none_or(|baton| baton.id != *id));
+            if self.retries.len() == RETRIES_MAX {
+                self.retries.pop_front();
+            }
+            self.retries.push_back(attempt);
+        }
+        Ok(())
+    }
 }
 
 /// A stream while one request runs in it. Dropping it ends the stream.
@@ -96,7 +127,7 @@ pub(super) struct Lease {
     pub(super) stream: Stream,
     place: Option<Place>,
     streams: Arc<Streams>,
-    /// The id in the request's baton.
+    /// The id in the request's baton, which is retired if the stream gets another one or none.
     continued: Option<u64>,
 }
 
@@ -127,6 +158,7 @@ impl Streams {
         users: &Arc<Users>,
         baton: Option<&str>,
         owner: (Account, &str),
+        relayed: Option<Attempt>,
         closes: bool,
     ) -> Result<Lease, Problem> {
         let version = users.version();
@@ -134,11 +166,16 @@ impl Streams {
             self.end_unauthorized(users);
         }
         let baton = baton.map(Baton::from_str).transpose()?;
+        if let Some(attempt) = relayed {
+            self.lock().end_earlier_attempt(attempt, baton)?;
+        }
+        // The client does not know of a retry that only closes the stream, and keeps its baton.
+        let continued = baton.filter(|_| !relayed.is_some_and(Attempt::is_retry));
         let mut counts = SessionCounts::default();
         if let Some(baton) = baton {
-            if let Some(stream) = self.take(baton, owner)? {
+            if let Some(stream) = self.take(baton, owner, relayed)? {
                 let place = Some(self.place(baton.id));
-                return Ok(self.new_lease(stream, place, Some(baton)));
+                return Ok(self.new_lease(stream, place, continued));
             }
             if self.lock().retired.contains(&baton.id) {
                 return Err(Problem::baton_reused());
@@ -148,7 +185,9 @@ impl Streams {
                 State::InTransaction | State::Other => return Err(Problem::stream_expired()),
             };
         }
-        let place = (!closes).then(|| self.add(users, owner)).transpose()?;
+        let place = (!closes)
+            .then(|| self.add(users, owner, relayed))
+            .transpose()?;
         let stream = Stream {
             session: Some(StreamSession::new(owner.0, owner.1, counts)),
             texts: HashMap::new(),
@@ -156,7 +195,7 @@ impl Streams {
             is_aborted: false,
             owes_begin: false,
         };
-        Ok(self.new_lease(stream, place, baton))
+        Ok(self.new_lease(stream, place, continued))
     }
 
     fn new_lease(
@@ -182,7 +221,12 @@ impl Streams {
     }
 
     /// `None` if the stream has ended.
-    fn take(&self, baton: Baton, owner: (Account, &str)) -> Result<Option<Stream>, Problem> {
+    fn take(
+        &self,
+        baton: Baton,
+        owner: (Account, &str),
+        relayed: Option<Attempt>,
+    ) -> Result<Option<Stream>, Problem> {
         let slots = &mut self.lock().slots;
         let Some(slot) = slots.get_mut(&baton.id) else {
             return Ok(None);
@@ -195,6 +239,7 @@ impl Streams {
             return Err(Problem::baton_reused());
         };
         slot.serial = (slot.serial + 1) % SERIALS;
+        slot.relayed = relayed;
         Ok(Some(stream))
     }
 
@@ -202,6 +247,7 @@ impl Streams {
         self: &Arc<Self>,
         users: &Arc<Users>,
         (account, database): (Account, &str),
+        relayed: Option<Attempt>,
     ) -> Result<Place, Problem> {
         let mut table = self.lock();
         let slots = &mut table.slots;
@@ -221,6 +267,7 @@ impl Streams {
             account,
             database: database.to_owned(),
             serial: 0,
+            relayed,
             idle: None,
         };
         let id = u64::from_le_bytes(id);

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 
 use ringlite_tests::nodes::Nodes;
 use ringlite_tests::process::{peak_bytes, resident_bytes};
+use ringlite_tests::proxy::Proxy;
 use serde_json::{Value, json};
 
 use super::{Answer, PROGRAM, ask, leader_and_follower, one_node, three_nodes, values};
@@ -106,6 +107,66 @@ fn after_a_failover_the_rest_of_a_transaction_is_not_executed_and_counts_continu
     assert_eq!(
         values(&follower, "SELECT a FROM t"),
         json!([[-7], [2], [5]])
+    );
+}
+
+#[test]
+fn a_response_that_is_lost_between_two_nodes_leaves_no_lock_behind() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let options = ["--idle-transaction-timeout", "10m"];
+    let (mut nodes, mut proxy) = (Nodes::none(PROGRAM, directory.path(), &options), None);
+    nodes.add(|listen| proxy.insert(Proxy::before(listen)).address.clone());
+    nodes.restart(0);
+    nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
+    let (proxy, follower, null) = (proxy.unwrap(), &nodes.addresses()[1], Value::Null);
+    let lose = |baton: &Value, statements: &[&str]| {
+        proxy.lose("baton");
+        post(
+            follower,
+            baton,
+            &Vec::from_iter(statements.iter().copied().map(execute)),
+        )
+    };
+    let (begin, insert) = ("BEGIN IMMEDIATE", "INSERT INTO t VALUES (1)");
+    let idle = run(follower, &null, &["CREATE TABLE t (a)", insert]);
+
+    // Each BEGIN shows that the stream before it has released the lock.
+    let open = lose(&null, &[begin]);
+    assert_eq!(codes(&open), json!([null]));
+    assert_rejected(
+        &lose(&open.json()["baton"], &[insert]),
+        400,
+        "STREAM_EXPIRED",
+    );
+    assert_rejected(&lose(&null, &[begin, insert]), 409, "OUTCOME_UNKNOWN");
+    let open = run(follower, &null, &[begin]);
+    assert_rejected(&lose(&open, &[insert, insert]), 409, "OUTCOME_UNKNOWN");
+    assert_rejected(
+        &post(follower, &open, &[execute("ROLLBACK")]),
+        400,
+        "STREAM_EXPIRED",
+    );
+
+    // A large response is already on its way to the client when the link breaks.
+    proxy.lose("tail");
+    let large = "SELECT hex(zeroblob(500000)) || 'tail tail' AS a";
+    let body = json!({"requests": [execute(begin), execute(large)]}).to_string();
+    let mut socket = std::net::TcpStream::connect(follower).unwrap();
+    let head = format!("POST /v3/pipeline HTTP/1.1\r\nHost: {follower}\r\nConnection: close");
+    write!(
+        socket,
+        "{head}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
+    drop(socket.read_to_end(&mut Vec::new()));
+    run(follower, &null, &[begin, "ROLLBACK"]);
+
+    let read = lose(&idle, &["SELECT last_insert_rowid() + count(*) FROM t"]).json();
+    assert_eq!(
+        read["results"][0]["response"]["result"]["rows"][0][0]["value"],
+        "2"
     );
 }
 

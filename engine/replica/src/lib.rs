@@ -31,6 +31,7 @@ extern crate ringlite_raft;
 
 mod bases;
 mod batch;
+mod batch_progress;
 mod clients;
 mod cluster_settings;
 mod config;

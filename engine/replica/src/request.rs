@@ -10,6 +10,7 @@ use ringlite_vfs::{Capture, PageSize};
 
 use crate::DatabaseId;
 use crate::Error;
+pub use crate::batch_progress::{BatchPosition, BatchProgress};
 use crate::positions::Positions;
 use crate::rows::{PackedRows, RowBatch, Value};
 use crate::writes::WriteId;
@@ -519,23 +520,6 @@ impl PartialEq for dyn MemoryMeter {
 
 /// The duration of a statement.
 pub type Nanoseconds = u64;
-
-/// The progress of a [`Batch`] that waits for the write lock.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct BatchProgress {
-    /// The result and duration of each statement that has run.
-    pub answers: Vec<(StatementResult, Nanoseconds)>,
-    /// Whether the transaction has begun.
-    pub has_begun: bool,
-    /// The byte offset at which to start in the next statement's text. The text before it has run.
-    pub from: usize,
-    /// The number of parameters that this part of the text has used.
-    pub parameters_used: usize,
-    /// The counts of the last write in that part of the text.
-    pub executed: Executed,
-    /// The memory of the rows and error messages in `answers`.
-    pub answer_bytes: usize,
-}
 
 /// The state of a session's transaction after a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

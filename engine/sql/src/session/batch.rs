@@ -53,7 +53,7 @@ impl SqlSession {
     pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
         let ran = match batch.usage {
             BatchUse::Check => self.check_batch(&mut batch),
-            _ => self.run_batch(&mut batch),
+            _ => self.run_without_conflict(&mut batch),
         };
         match ran {
             Ok(()) => Outcome::Reply(batch_reply(&self.connection, batch.progress.answers)),
@@ -80,12 +80,33 @@ impl SqlSession {
         checked
     }
 
+    /// A transaction that has read and then waited for the write lock may find its snapshot
+    /// outdated. If the batch began it, the client has seen none of its reads, so it runs again.
+    /// The run now holds the lock, which rules out a second conflict.
+    fn run_without_conflict(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        match self.run_batch(batch) {
+            Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
+                self.abort()?;
+                batch.progress.rewind_transaction();
+                self.run_batch(batch)
+            }
+            ran => ran,
+        }
+    }
+
+    fn is_own_conflict(&self, batch: &Batch, error: &Error) -> bool {
+        error.code() == ffi::SQLITE_BUSY_SNAPSHOT
+            && batch.progress.transaction_start.is_some()
+            && self.in_transaction()
+    }
+
     fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         if let Some(time) = batch.time_max {
             self.connection.watch().shorten(Duration::from_nanos(time));
         }
         if batch.is_transaction && !batch.progress.has_begun {
             self.control("BEGIN")?;
+            batch.progress.transaction_start = Some(Box::new(batch.progress.position()));
             batch.progress.has_begun = true;
         }
         let statements = batch.statements.clone();
@@ -98,6 +119,9 @@ impl SqlSession {
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
                 // The request was cancelled or has timed out, so the other statements do not run.
                 Err(Stop::Failed(error)) if error.is_interrupt() => return Err(error.into()),
+                Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
+                    return Err(error.into());
+                }
                 // Nothing is committed, so the client can retry the whole request.
                 Err(Stop::Failed(error @ Error::Busy { .. }))
                     if batch.is_transaction || batch.usage == BatchUse::Query =>
@@ -232,6 +256,7 @@ impl SqlSession {
         while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
             // Only the last statement of a text has a result.
             drop(answer);
+            let start = (!self.in_transaction()).then(|| batch.progress.position());
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
                 BatchUse::Check => self
@@ -249,6 +274,9 @@ impl SqlSession {
             // One text can end a transaction and begin another.
             self.was_outside |= !self.in_transaction();
             (answer, answer_bytes) = ran?;
+            if start.is_some() && self.in_transaction() {
+                batch.progress.transaction_start = start.map(Box::new);
+            }
             batch.progress.from = ready.end;
             // Before the next compile, which may move the run to a worker thread: a commit in
             // several databases must be captured on the event loop, and needs its record for that.

@@ -2,6 +2,7 @@
 //! would break.
 
 mod attach;
+mod batches;
 mod capture;
 mod checkpoints;
 mod confirmation;

@@ -1,0 +1,94 @@
+//! Batches of statements, as HTTP and Hrana send them.
+
+use ringlite_replica::request::{
+    Batch, BatchStatement, BatchUse, Reply, Request, RequestId, SessionId, StatementResult, Work,
+};
+use ringlite_replica::rows::ValueRef;
+
+use super::INSERT;
+use super::test_node::TestNode;
+
+pub(super) fn batch(texts: &[&str]) -> Batch {
+    let statement = |sql: &&str| BatchStatement {
+        sql: (*sql).into(),
+        ..BatchStatement::default()
+    };
+    Batch::new(texts.iter().map(statement).collect(), BatchUse::Both)
+}
+
+fn send(node: &mut TestNode, session: SessionId, batch: Batch) -> RequestId {
+    let (request, input) = node.new_request(session, Request::Sql(Work::Batch(batch)));
+    node.handle_inputs([input]);
+    request
+}
+
+/// The first value of each result that has rows, and the code of each error.
+fn summary(node: &mut TestNode, request: RequestId) -> Vec<String> {
+    node.commit_all();
+    node.confirm();
+    let reply = node.reply(request);
+    let Ok(Reply::Batch { answers, .. }) = reply else {
+        panic!("{reply:?}");
+    };
+    let describe = |(answer, _): &(StatementResult, _)| match answer {
+        StatementResult::Executed(_) => "ok".to_owned(),
+        StatementResult::Rows(rows) => match rows.values().next() {
+            Some(ValueRef::Integer(value)) => value.to_string(),
+            other => panic!("{other:?}"),
+        },
+        StatementResult::Failed(error) => format!("error {}", error.code()),
+    };
+    answers.iter().map(describe).collect()
+}
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+#[test]
+fn a_transaction_that_a_batch_begins_does_not_conflict() {
+    let script = format!("SELECT 1; BEGIN; {COUNT}; {INSERT}; COMMIT; {COUNT}");
+    let cases: [(bool, &[&str], &[&str]); 4] = [
+        (true, &[COUNT, INSERT], &["1", "ok"]),
+        (
+            false,
+            &[COUNT, "BEGIN", COUNT, INSERT, "COMMIT"],
+            &["0", "ok", "1", "ok", "ok"],
+        ),
+        (
+            false,
+            &["SAVEPOINT s", COUNT, INSERT, "RELEASE s"],
+            &["ok", "1", "ok", "ok"],
+        ),
+        (false, &[&script], &["2"]),
+    ];
+    for (is_transaction, texts, expected) in cases {
+        let (mut node, session) = TestNode::leading(|_| ());
+        let other = node.open(2);
+        node.execute(other, &format!("BEGIN; {INSERT}"));
+        let request = send(
+            &mut node,
+            session,
+            Batch {
+                is_transaction,
+                ..batch(texts)
+            },
+        );
+        node.execute(other, "COMMIT");
+        assert_eq!(summary(&mut node, request), expected, "{texts:?}");
+        assert_eq!(node.rows(), 2);
+    }
+}
+
+#[test]
+fn a_transaction_whose_reads_the_client_has_seen_still_conflicts() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let in_stream = |texts| Batch {
+        keeps_transaction: true,
+        ..batch(texts)
+    };
+    let read = send(&mut node, session, in_stream(&["BEGIN", COUNT]));
+    assert_eq!(summary(&mut node, read), ["ok", "0"]);
+    let other = node.open(2);
+    node.execute(other, INSERT);
+    let write = send(&mut node, session, in_stream(&[INSERT]));
+    assert_eq!(summary(&mut node, write), ["error 517"]);
+}

@@ -465,7 +465,7 @@ pub struct Batch {
     pub names_tables: bool,
     /// Their timeout, if it is shorter than the general one.
     pub time_max: Option<Nanoseconds>,
-    /// Whether a transaction may stay open for the session's next batch, as in a long script.
+    /// Whether a transaction stays open for the session's next batch, as in a long script.
     pub keeps_transaction: bool,
     /// Whether they stand for separate requests, each sent only if the one before has succeeded.
     /// The first failure ends the batch without a rollback, and each has its own timeout.

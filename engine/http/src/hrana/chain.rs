@@ -1,8 +1,8 @@
 //! Consecutive statements of one transaction that go to the shard as one batch.
 //!
-//! Sent alone, a BEGIN waits for a quorum before the next statement can run. A chain from BEGIN to
-//! COMMIT waits only for its commit. It ends at its first failure, after which the conditions of
-//! the remaining steps decide as usual.
+//! Sent alone, the statement that takes a transaction's snapshot waits for a quorum before the next
+//! one can run. A chain from BEGIN to COMMIT waits only for its commit. It ends at its first
+//! failure, after which the conditions of the remaining steps decide as usual.
 
 use std::sync::Arc;
 
@@ -64,11 +64,6 @@ impl Chain {
             self.steps.push(step);
         }
         fits
-    }
-
-    /// Whether a plain BEGIN may be put in front of it. See [`Chain::decide_locking`].
-    pub(super) fn takes_begin(&self) -> bool {
-        is_inner(&self.steps[0]) && self.steps[0].kind != StatementKind::Select
     }
 
     /// After a plain BEGIN and a SELECT, the replica predicts whether the transaction will write,

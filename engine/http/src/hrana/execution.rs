@@ -1,11 +1,10 @@
 //! Runs the requests of a pipeline in a stream.
 
 use std::iter::{repeat_n, repeat_with};
-use std::mem::replace;
 use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::request::{BatchUse, Executed, Nanoseconds, StatementResult};
+use ringlite_replica::request::{Batch, BatchUse, Executed, Nanoseconds, StatementResult};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
 use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
@@ -301,15 +300,8 @@ impl<'a> Execution<'a> {
             return Ok(vec![Err(exhausted.into())]);
         }
         let is_long = chain.steps.len() > 1;
-        let is_idle = self.is_autocommit() && self.stream.session.is_some();
         let outcomes = match &chain.steps[..] {
             [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
-            // It has no effect before the next statement, with which it can share a round trip.
-            [only] if is_idle && only.is_plain_begin() => {
-                self.stream.owes_begin = true;
-                vec![only.outcome(done(), |_| {})]
-            }
-            _ if self.stream.owes_begin => Box::pin(self.run_after_begin(chain)).await?,
             _ => self.run_in_session(chain).await?,
         };
         if let Some(Err(problem)) = outcomes.last() {
@@ -317,25 +309,6 @@ impl<'a> Execution<'a> {
             self.may_chain &= !is_long;
         }
         Ok(outcomes)
-    }
-
-    /// Runs the BEGIN that the stream owes, and then a chain.
-    async fn run_after_begin(&mut self, mut chain: Chain) -> Attempted<Vec<Outcome>> {
-        self.stream.owes_begin = false;
-        let mut rest = None;
-        match chain.takes_begin() {
-            true => chain.steps.insert(0, Prepared::plain_begin()),
-            false => rest = Some(replace(&mut chain, Chain::of_one(Prepared::plain_begin()))),
-        }
-        let mut outcomes = self.run_in_session(chain).await?;
-        if outcomes[0].is_err() {
-            self.stream.is_aborted = true;
-            return Ok(outcomes);
-        }
-        match rest {
-            Some(rest) => self.run_in_session(rest).await,
-            None => Ok(outcomes.split_off(1)),
-        }
     }
 
     /// Only a rollback succeeds after an error has ended the transaction. The client may already
@@ -357,12 +330,17 @@ impl<'a> Execution<'a> {
         let (mut batch, memory) = chain.batch(self.request_bytes + self.result_bytes);
         batch.leaves_marks = self.is_last;
         let was_open = session.in_transaction();
+        let only_begins = !was_open && matches!(&chain.steps[..], [only] if only.is_plain_begin());
+        if only_begins {
+            batch = plain_begin();
+        }
         let begins_read_only = chain.steps[0].begins_read_only && !was_open;
         let is_read_only = self.stream.is_read_only || begins_read_only;
         if is_read_only && batch.usage != BatchUse::Check {
             batch.usage = BatchUse::Query;
         }
         let results = match session.run(&self.http.batches, batch).await {
+            Ok(Ok(_)) if only_begins => vec![done()],
             // The client has sent a plain BEGIN, and relies on its success.
             Ok(Ok(mut results)) if chain.locks_early && results.len() == 1 => {
                 results.insert(0, done());
@@ -383,18 +361,12 @@ impl<'a> Execution<'a> {
                 self.fail_chain(&chain, error).await
             }
         };
-        self.has_run = true;
+        self.has_run |= !only_begins;
         let is_open = (self.stream.session.as_ref()).map(StreamSession::in_transaction);
         let has_failed = matches!(results.last(), Some((StatementResult::Failed(_), _)));
         self.stream.is_read_only = is_read_only && is_open == Some(true);
-        // As in SQLite, a transaction stays open if its first write does not get the lock.
-        self.stream.owes_begin = is_open == Some(false)
-            && chain.steps[0].is_plain_begin()
-            && matches!(&results[..], [_, (StatementResult::Failed(error), _)]
-                if error.kind() == ErrorKind::WriteLockTimeout);
         self.stream.is_aborted = has_failed
-            && !self.stream.owes_begin
-            && (was_open || results.len() > 1)
+            && (was_open || only_begins || results.len() > 1)
             && is_open == Some(false)
             && chain.steps[results.len() - 1].kind != StatementKind::Commit;
         match memory.bytes() {
@@ -416,19 +388,26 @@ impl<'a> Execution<'a> {
     /// The results of a chain whose batch has failed as a whole, at an unknown step. The first
     /// statement within the transaction gets the error. If later ones may have run, the transaction
     /// is rolled back. If it may have committed, all of its statements get the error.
+    ///
+    /// As in SQLite, a transaction stays open if its first write does not get the lock.
     async fn fail_chain(&mut self, chain: &Chain, error: Error) -> BatchResults {
         let (steps, failed) = (&chain.steps, |error| (StatementResult::Failed(error), 0));
         let is_open = (self.stream.session.as_ref()).is_some_and(StreamSession::in_transaction);
-        let is_of_begin =
-            !is_open && error.kind() == ErrorKind::WriteLockTimeout && steps[0].begins_with_lock();
+        let lacks_lock = error.kind() == ErrorKind::WriteLockTimeout;
+        let is_of_begin = !is_open && lacks_lock && steps[0].begins_with_lock();
         let begun = usize::from(steps.len() > 1 && steps[0].begins() && !is_of_begin);
-        if let Some(session) = &mut self.stream.session
-            && is_open
-            && steps.len() > begun + 1
-        {
-            let rollback = Prepared::without_values("ROLLBACK".into(), BatchUse::Execute);
-            let ran = session.run(&self.http.batches, rollback.batch(0).0).await;
-            if ran.is_err() || session.in_transaction() {
+        let correction = match (is_open, lacks_lock) {
+            (true, false) if steps.len() > begun + 1 => {
+                let rollback = Prepared::without_values("ROLLBACK".into(), BatchUse::Execute);
+                Some(rollback.batch(0).0)
+            }
+            // The shard has rolled back the transaction that the failed batch began.
+            (false, true) if steps[0].is_plain_begin() => Some(plain_begin()),
+            _ => None,
+        };
+        if let Some((batch, session)) = correction.zip(self.stream.session.as_mut()) {
+            let ran = session.run(&self.http.batches, batch).await;
+            if ran.is_err() || session.in_transaction() == is_open {
                 self.stream.session = None;
             }
         }
@@ -440,6 +419,14 @@ impl<'a> Execution<'a> {
         };
         let begin = repeat_with(done).take(begun);
         begin.chain(repeat_n(error, failures).map(failed)).collect()
+    }
+}
+
+/// A plain BEGIN, as a transaction without statements. Its reply does not wait for a quorum.
+fn plain_begin() -> Batch {
+    Batch {
+        is_transaction: true,
+        ..Batch::new(Arc::default(), BatchUse::Both)
     }
 }
 

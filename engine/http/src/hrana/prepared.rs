@@ -97,13 +97,6 @@ impl Prepared {
         }
     }
 
-    pub(super) fn plain_begin() -> Self {
-        Self {
-            scope: Scope::Begin,
-            ..Self::without_values("BEGIN".into(), BatchUse::Both)
-        }
-    }
-
     pub(super) fn without_values(sql: Arc<str>, usage: BatchUse) -> Self {
         let statement = BatchStatement {
             sql,

@@ -38,16 +38,12 @@ pub(super) struct Stream {
     pub(super) is_read_only: bool,
     /// Whether an error has rolled back a transaction that the client has not ended yet.
     pub(super) is_aborted: bool,
-    /// Whether the client has sent a plain BEGIN that the session has not run yet.
-    pub(super) owes_begin: bool,
 }
 
 impl Stream {
     /// As the client sees it.
     pub(super) fn in_transaction(&self) -> bool {
-        self.is_aborted
-            || self.owes_begin
-            || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
+        self.is_aborted || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
     }
 
     fn state(&self) -> State {
@@ -193,7 +189,6 @@ impl Streams {
             texts: HashMap::new(),
             is_read_only: false,
             is_aborted: false,
-            owes_begin: false,
         };
         Ok(self.new_lease(stream, place, continued))
     }

@@ -213,6 +213,8 @@ impl Clients {
             }
             reply => reply,
         };
+        // A batch without statements has read nothing, even if it has begun a transaction.
+        let is_empty = matches!(&reply, Ok(Reply::Batch { answers, .. }) if answers.is_empty());
         session.held += 1;
         let mut positions = session.connection_state.snapshots.clone();
         if let Some(written) = written {
@@ -228,7 +230,7 @@ impl Clients {
             positions,
             ahead,
             // The commit of the request's own entry confirms leadership too.
-            needs_confirmation: needs_confirmation && !has_written,
+            needs_confirmation: needs_confirmation && !has_written && !is_empty,
         };
         match seen.ahead.is_empty() {
             true => self.hold_seen(context, catalogue, speculation, seen),

@@ -189,8 +189,8 @@ impl SqlSession {
             }
         }
         match (batch.is_transaction, self.in_transaction()) {
+            (_, true) if batch.keeps_transaction => Ok(()),
             (true, true) => self.control("COMMIT"),
-            (false, true) if batch.keeps_transaction => Ok(()),
             (false, true) => {
                 // Otherwise the session's next request would run in this transaction.
                 self.abort()?;

@@ -92,3 +92,24 @@ fn a_transaction_whose_reads_the_client_has_seen_still_conflicts() {
     let write = send(&mut node, session, in_stream(&[INSERT]));
     assert_eq!(summary(&mut node, write), ["error 517"]);
 }
+
+#[test]
+fn a_transaction_without_statements_begins_without_a_round_and_its_first_read_needs_one() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let begin = Batch {
+        is_transaction: true,
+        keeps_transaction: true,
+        ..batch(&[])
+    };
+    let begun = send(&mut node, session, begin);
+    assert!(node.answer(begun).is_some());
+    let read = Batch {
+        keeps_transaction: true,
+        ..batch(&[COUNT])
+    };
+    let read = send(&mut node, session, read);
+    assert!(node.answer(read).is_none());
+    assert_eq!(summary(&mut node, read), ["0"]);
+    let commit = send(&mut node, session, batch(&["COMMIT"]));
+    assert_eq!(summary(&mut node, commit), ["ok"]);
+}

@@ -171,6 +171,23 @@ fn a_response_that_is_lost_between_two_nodes_leaves_no_lock_behind() {
 }
 
 #[test]
+fn a_transfer_for_priority_waits_for_a_transaction_that_has_only_begun() {
+    let (_directory, mut nodes, first) = one_node();
+    let open = run(&first, &Value::Null, &["CREATE TABLE t (a)", "BEGIN"]);
+    nodes.set_arguments(&["--leader-priority", "1"]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    // Longer than a leader takes to decide on a transfer.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    run(&first, &open, &["INSERT INTO t VALUES (1)", "COMMIT"]);
+    ringlite_tests::nodes::wait_until("the transfer", || {
+        let has_moved = nodes.leader().address() != first;
+        has_moved.then_some(()).ok_or_else(String::new)
+    });
+}
+
+#[test]
 fn nothing_autocommits_after_an_error_has_rolled_the_transaction_back() {
     let (_directory, _nodes, address) = one_node();
     let open = run(

@@ -630,6 +630,8 @@ pub struct Guidance {
     pub members: Vec<Member>,
     /// Its leader. While none is known, `members` may be far out of date.
     pub leader: Option<NodeId>,
+    /// Whether that leader has a leader priority, for which it has presumably got the role.
+    pub leader_has_priority: bool,
     /// Whether this node was removed, and so must lead no shard.
     pub is_removed: bool,
     /// Its format level, which the other shards must not exceed.

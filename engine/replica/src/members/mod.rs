@@ -32,6 +32,7 @@ pub(crate) use level::PeerLevels;
 pub use preferred_leader::Hold;
 use preferred_leader::Preference;
 use secondary_shards::Following;
+pub(crate) use secondary_shards::WantedTransfer;
 pub use secondary_shards::{GuidanceStamp, follows};
 use settings::Settings;
 use slow_disk::DiskLag;

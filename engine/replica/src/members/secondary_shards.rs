@@ -59,9 +59,11 @@ struct Attempt {
 }
 
 /// A leadership transfer that the caller is to attempt.
-pub(crate) struct WantedTransfer {
-    /// `None` for any voter.
-    pub(crate) to: Option<NodeId>,
+pub(crate) enum WantedTransfer {
+    /// To this voter, or to any.
+    Now(Option<NodeId>),
+    /// The first shard has moved for a priority, so open transactions finish first.
+    AfterTransactions(NodeId),
 }
 
 impl GuidanceStamp {
@@ -156,7 +158,7 @@ impl Members {
             if leaves == Some(own) {
                 // The next leader makes this change.
                 if context.raft.configuration().voter_count() > 1 {
-                    return Some(WantedTransfer { to: None });
+                    return Some(WantedTransfer::Now(None));
                 }
                 continue;
             }
@@ -165,8 +167,11 @@ impl Members {
                 return None;
             }
         }
-        self.successor(context)
-            .map(|id| WantedTransfer { to: Some(id) })
+        let to = self.successor(context)?;
+        Some(match guidance.leader_has_priority {
+            true => WantedTransfer::AfterTransactions(to),
+            false => WantedTransfer::Now(Some(to)),
+        })
     }
 
     /// The other node that should lead this shard, if it can.
@@ -201,7 +206,8 @@ impl Members {
         };
         let is_urgent = self.capture.lacks_capture(context, context.raft.id());
         // A preferred voter has already had to stay fit for a while in this term.
-        let has_settled = purpose == Purpose::Preference || self.following.has_settled(context);
+        let is_preferred = purpose == Purpose::Preference && context.config.shard.is_first();
+        let has_settled = is_preferred || self.following.has_settled(context);
         if context.now < may_at || !(has_settled || is_urgent) {
             self.following.attempt = before;
             return false;

@@ -4,7 +4,7 @@
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
 use super::Replica;
-use crate::members::{Progress, Purpose, TransferProgress, successor_timed_out};
+use crate::members::{Progress, Purpose, TransferProgress, WantedTransfer, successor_timed_out};
 use crate::request::{MemberRequest, Reply, RequestId, Until};
 use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
 
@@ -155,11 +155,26 @@ impl Replica {
         }
     }
 
-    /// On each tick: transfers leadership to a voter with a higher priority. Clients would wait in
-    /// vain for a transaction that has already lasted a while.
+    /// On each tick: transfers leadership to a voter with a higher priority.
     pub(super) fn yield_to_preferred_voter(&mut self) {
-        if let Some(to) = self.members.preferred_successor(&self.context)
-            && !self.members.transfer.is_transferring_leadership()
+        if let Some(to) = self.members.preferred_successor(&self.context) {
+            self.transfer_after_transactions(to);
+        }
+    }
+
+    /// On each tick of the other shards: moves towards the first shard's members and leader.
+    pub(super) fn follow_first_shard(&mut self) {
+        match self.members.follow_first_shard(&mut self.context) {
+            Some(WantedTransfer::Now(to)) => self.move_leadership(to),
+            Some(WantedTransfer::AfterTransactions(to)) => self.transfer_after_transactions(to),
+            None => {}
+        }
+    }
+
+    /// Starts a transfer that ends no transaction. Clients would wait in vain for one that has
+    /// already lasted a while.
+    fn transfer_after_transactions(&mut self, to: NodeId) {
+        if !self.members.transfer.is_transferring_leadership()
             && !self.context.is_change_in_flight()
             && self.databases.no_uploads()
             && !self.clients.has_lasting_transaction(&self.context)

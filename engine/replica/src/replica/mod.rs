@@ -354,11 +354,7 @@ impl Replica {
         self.drive_members();
         match self.context.config.shard.is_first() {
             true => self.members.keep_roles(&mut self.context),
-            false => {
-                if let Some(wanted) = self.members.follow_first_shard(&mut self.context) {
-                    self.move_leadership(wanted.to);
-                }
-            }
+            false => self.follow_first_shard(),
         }
         self.members.raise_format_level(&mut self.context);
     }

@@ -150,6 +150,7 @@ impl Replica {
         Guidance {
             members,
             leader,
+            leader_has_priority: leader.is_some_and(|id| self.context.leader_priority_of(id) > 0),
             is_removed,
             format_level: self.context.format_level(),
         }

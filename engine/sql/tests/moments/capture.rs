@@ -41,6 +41,7 @@ fn other_shards_do_not_follow_a_leader_without_capture() {
     node.handle_inputs([Input::Guided(Guidance {
         members: node.replica().members(),
         leader: Some(NodeId(2)),
+        leader_has_priority: false,
         is_removed: false,
         format_level: FormatLevel::default(),
     })]);

@@ -122,6 +122,7 @@ fn another_shard_waits_for_the_first_one() {
     let guidance = Guidance {
         members: node.replica().members(),
         leader: Some(NodeId(1)),
+        leader_has_priority: false,
         is_removed: false,
         format_level: NEWEST,
     };

@@ -94,6 +94,7 @@ fn other_shards_follow_no_leader_without_space() {
     node.handle_inputs([Input::Guided(Guidance {
         members: node.replica().members(),
         leader: Some(NodeId(2)),
+        leader_has_priority: false,
         is_removed: false,
         format_level: FormatLevel::default(),
     })]);

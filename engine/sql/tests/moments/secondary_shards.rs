@@ -21,6 +21,7 @@ fn guidance(node: &TestNode, leader: Option<u64>) -> Guidance {
     Guidance {
         members: node.replica().members(),
         leader: leader.map(NodeId),
+        leader_has_priority: false,
         is_removed: false,
         format_level: FormatLevel::default(),
     }
@@ -60,6 +61,20 @@ fn a_new_leader_waits_and_then_backs_off_between_transfers() {
     assert!(moves(&mut node, 100).is_empty());
     let other = guidance(&node, Some(3));
     node.handle_inputs([Input::Guided(other)]);
+    assert_eq!(moves(&mut node, 10).len(), 1);
+}
+
+#[test]
+fn a_transfer_that_follows_a_priority_waits_for_an_open_transaction() {
+    let mut node = leading();
+    node.execute(SessionId(1), "BEGIN");
+    let reported = Guidance {
+        leader_has_priority: true,
+        ..guidance(&node, Some(2))
+    };
+    node.handle_inputs([Input::Guided(reported)]);
+    assert!(moves(&mut node, 100).is_empty());
+    node.execute(SessionId(1), "COMMIT");
     assert_eq!(moves(&mut node, 10).len(), 1);
 }
 

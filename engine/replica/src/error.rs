@@ -133,6 +133,7 @@ pub(crate) const REPLACED: &str = "replaced by a restored file";
 // the same in all releases.
 const SNAPSHOT_TOO_OLD: &str = "snapshot too old: ";
 const STATEMENT_TIMEOUT: &str = "the statement ran for longer than ";
+const CANCELLED: &str = "an operator has stopped the ";
 const CURSOR_EXPIRED: &str = "the cursor has expired: ";
 
 impl Error {
@@ -272,9 +273,9 @@ impl Error {
     pub fn stopped_by_operator() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_INTERRUPT,
-            message: "an operator has stopped the transaction (ringlite cluster cancel), and it \
-                      was rolled back"
-                .into(),
+            message: format!(
+                "{CANCELLED}transaction (ringlite cluster cancel), and it was rolled back"
+            ),
         }
     }
 
@@ -284,6 +285,20 @@ impl Error {
             rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
             "the transaction was rolled back when an earlier statement failed; run it again",
         )
+    }
+
+    /// An operator cancelled a statement that only reads.
+    pub fn read_stopped_by_operator() -> Self {
+        Self::Sqlite {
+            code: rusqlite::ffi::SQLITE_INTERRUPT,
+            message: format!("{CANCELLED}statement (ringlite cluster cancel)"),
+        }
+    }
+
+    /// Whether an operator has cancelled the statement, so that no node may send it again.
+    pub fn is_cancellation(&self) -> bool {
+        self.is_interrupt()
+            && matches!(self, Self::Sqlite { message, .. } if message.starts_with(CANCELLED))
     }
 
     /// The request timed out waiting for the write lock.

@@ -395,7 +395,7 @@ impl BatchRunner {
 }
 
 /// An SQL error that ends a whole batch, such as a failed COMMIT or a timeout, becomes its only
-/// result. Other errors are failures of the request.
+/// result, with a duration of 0. Other errors are failures of the request.
 fn as_result(error: Error) -> Result<BatchResults> {
     match error {
         Error::Sqlite { code, .. } | Error::Misuse { code, .. } if code != ffi::SQLITE_AUTH => {

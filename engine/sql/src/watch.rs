@@ -53,10 +53,7 @@ fn error_of(reason: StopReason, statement_time: Duration) -> Error {
         StopReason::SnapshotTooOld => Error::snapshot_too_old(),
         StopReason::BlocksCheckpoint => Error::snapshot_blocks_checkpoint(),
         StopReason::Operator => Error::stopped_by_operator(),
-        StopReason::OperatorOfRead => Error::Sqlite {
-            code: ffi::SQLITE_INTERRUPT,
-            message: "an operator has stopped the statement (ringlite cluster cancel)".into(),
-        },
+        StopReason::OperatorOfRead => Error::read_stopped_by_operator(),
     }
 }
 
@@ -128,6 +125,8 @@ pub(super) struct Watch {
     may_block: AtomicBool,
     may_write: AtomicBool,
     writes: AtomicBool,
+    /// The number of commits that the connection has made.
+    commit_count: AtomicU64,
     /// Whether SQL that an extension runs has committed within a read-only statement.
     has_unannounced_commit: AtomicBool,
     /// Whether the run must leave the event loop, however little time it has used.
@@ -187,6 +186,7 @@ impl Watch {
             may_block: AtomicBool::new(false),
             may_write: AtomicBool::new(false),
             writes: AtomicBool::new(false),
+            commit_count: AtomicU64::new(0),
             has_unannounced_commit: AtomicBool::new(false),
             is_heavy: AtomicBool::new(false),
             is_trial: AtomicBool::new(false),
@@ -476,6 +476,10 @@ impl Watch {
     pub(super) fn note_write(&self, verb: Verb) {
         self.verb.store(verb as u8, Ordering::Relaxed);
         self.writes.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn commit_count(&self) -> u64 {
+        self.commit_count.load(Ordering::Relaxed)
     }
 
     /// Whether the run has committed although none of its statements was known to write.

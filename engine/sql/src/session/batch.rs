@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{
     Error,
-    request::{Batch, BatchStatement, BatchUse, Executed, Outcome, StatementResult, Work},
+    request::{
+        Batch, BatchStatement, BatchUse, Executed, Nanoseconds, Outcome, StatementResult, Work,
+    },
     rows::{PackedRows, Value},
 };
 use ringlite_syntax::statement_text::{
@@ -114,11 +116,14 @@ impl SqlSession {
         answers.reserve_exact(statements.len() - answers.len());
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
             let (begun, was_open) = (Instant::now(), self.in_transaction());
-            let mut answer = match self.run_statement(statement, batch) {
+            let mut commits = self.connection.watch().commit_count();
+            let mut answer = match self.run_statement(statement, batch, &mut commits) {
                 Ok(answer) => answer,
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
                 // The request was cancelled or has timed out, so the other statements do not run.
-                Err(Stop::Failed(error)) if error.is_interrupt() => return Err(error.into()),
+                Err(Stop::Failed(error)) if error.is_interrupt() => {
+                    return self.stop_batch(batch, error, commits, begun);
+                }
                 Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
                     return Err(error.into());
                 }
@@ -135,8 +140,7 @@ impl SqlSession {
             (batch.progress.from, batch.progress.parameters_used) = (0, 0);
             batch.progress.executed = Executed::default();
             let has_failed = matches!(answer, StatementResult::Failed(_));
-            let time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            batch.progress.answers.push((answer, time));
+            batch.progress.answers.push((answer, time_since(begun)));
             self.was_outside |= !self.in_transaction();
             // As in rqlite, the other queries of a read transaction still run.
             let continues = has_memory && batch.usage == BatchUse::Query && self.in_transaction();
@@ -156,7 +160,7 @@ impl SqlSession {
                 self.recording.record_batch(&self.connection, batch);
             }
             if has_more && self.connection.watch().must_stop() {
-                return Err(Error::interrupted().into());
+                return self.stop_between_statements(batch);
             }
             if has_more && batch.is_chain {
                 self.connection.watch().restart_timeout();
@@ -166,6 +170,39 @@ impl SqlSession {
                 .refresh(&self.connection, self.access.as_ref());
         }
         self.end_batch(batch)
+    }
+
+    fn stop_between_statements(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        let (error, commits) = (Error::interrupted(), self.connection.watch().commit_count());
+        // A transaction may have been cancelled for the statement that has just ended.
+        match batch.is_transaction {
+            true => Err(error.into()),
+            false => self.stop_batch(batch, error, commits, Instant::now()),
+        }
+    }
+
+    /// Ends a batch whose current statement was stopped. An operator's cancellation becomes that
+    /// statement's result, so that the client learns which others have committed. `commits` is the
+    /// connection's number of commits before that statement.
+    fn stop_batch(
+        &mut self,
+        batch: &mut Batch,
+        error: Error,
+        commits: u64,
+        begun: Instant,
+    ) -> Result<(), Stop> {
+        let error = self.connection.explain(error);
+        // An interrupt can hide the result of a statement that has committed.
+        let has_committed = commits != self.connection.watch().commit_count();
+        let stays_open = batch.keeps_transaction && self.in_transaction();
+        if !error.is_cancellation() || has_committed || stays_open {
+            return Err(error.into());
+        }
+        self.abort()?;
+        self.was_outside = true;
+        let answer = (StatementResult::Failed(error), time_since(begun));
+        batch.progress.answers.push(answer);
+        Ok(())
     }
 
     fn end_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
@@ -245,11 +282,13 @@ impl SqlSession {
         started.map(drop)
     }
 
-    /// Runs the remaining statements of one SQL text of the batch.
+    /// Runs the remaining statements of one SQL text of the batch. Sets `commits` to the
+    /// connection's number of commits after each that succeeds.
     fn run_statement(
         &mut self,
         all: &BatchStatement,
         batch: &mut Batch,
+        commits: &mut u64,
     ) -> Result<StatementResult, Stop> {
         let mut answer = StatementResult::Executed(batch.progress.executed);
         let mut answer_bytes = 0;
@@ -274,6 +313,7 @@ impl SqlSession {
             // One text can end a transaction and begin another.
             self.was_outside |= !self.in_transaction();
             (answer, answer_bytes) = ran?;
+            *commits = self.connection.watch().commit_count();
             if start.is_some() && self.in_transaction() {
                 batch.progress.transaction_start = start.map(Box::new);
             }
@@ -421,6 +461,11 @@ impl<'a> ResultSize<'a> {
         }
         Ok(())
     }
+}
+
+/// Never 0, which marks an error of the whole batch.
+fn time_since(begun: Instant) -> Nanoseconds {
+    u64::try_from(begun.elapsed().as_nanos()).map_or(u64::MAX, |time| time.max(1))
 }
 
 /// Reserves memory in addition to that of the batch's finished statements.

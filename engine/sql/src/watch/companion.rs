@@ -99,6 +99,8 @@ impl Companion for Watch {
     }
 
     fn note_commit(&self) -> Option<CommitNote> {
+        self.commit_count
+            .store(self.commit_count() + 1, Ordering::Relaxed);
         if !self.writes.load(Ordering::Relaxed) {
             self.has_unannounced_commit.store(true, Ordering::Relaxed);
         }

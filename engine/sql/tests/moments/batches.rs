@@ -1,5 +1,6 @@
 //! Batches of statements, as HTTP and Hrana send them.
 
+use ringlite_replica::Input;
 use ringlite_replica::request::{
     Batch, BatchStatement, BatchUse, Reply, Request, RequestId, SessionId, StatementResult, Work,
 };
@@ -112,4 +113,30 @@ fn a_transaction_without_statements_begins_without_a_round_and_its_first_read_ne
     assert_eq!(summary(&mut node, read), ["0"]);
     let commit = send(&mut node, session, batch(&["COMMIT"]));
     assert_eq!(summary(&mut node, commit), ["ok"]);
+}
+
+pub(super) const ENDLESS: &str = "INSERT INTO t (data) WITH RECURSIVE n(i) AS \
+                                  (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+
+#[test]
+fn a_cancelled_batch_reports_the_statements_that_have_committed() {
+    let script = format!("{INSERT}; {ENDLESS}; {INSERT}");
+    let cases: [(&[&str], &[&str]); 3] = [
+        (&[INSERT, ENDLESS, INSERT], &["ok", "error 9"]),
+        (&[&script], &["error 9"]),
+        (
+            &[INSERT, "BEGIN", INSERT, ENDLESS, "COMMIT"],
+            &["ok", "ok", "ok", "error 9"],
+        ),
+    ];
+    for (texts, expected) in cases {
+        let (mut node, session) = TestNode::leading(|_| ());
+        node.move_early();
+        let request = send(&mut node, session, batch(texts));
+        node.run_for_a_while();
+        node.handle_inputs([Input::HolderCancelled { session }]);
+        node.finish_workers();
+        assert_eq!(summary(&mut node, request), expected, "{texts:?}");
+        assert_eq!(node.rows(), 1);
+    }
 }

@@ -425,6 +425,16 @@ impl TestNode {
         }
     }
 
+    /// Continues an endless run on the worker, past the short statements before its last one.
+    pub(super) fn run_for_a_while(&mut self) {
+        for _ in 0..100 {
+            match self.on_workers.remove(0).resume(Duration::ZERO) {
+                Resumed::Paused(paused) => self.on_workers.push(paused),
+                _ => panic!("the run has ended"),
+            }
+        }
+    }
+
     /// Continues the oldest run on a worker to its end, without reporting that to the replica.
     pub(super) fn run_on_worker(&mut self) -> Returned {
         match self.run_until_stop() {

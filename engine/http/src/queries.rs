@@ -26,6 +26,9 @@ use super::{Http, cluster, queues};
 
 /// The header with the SQLite result code of a failed statement. A queue on another node needs it.
 pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
+/// The header with the position of the statement that an operator has cancelled, if that is known.
+/// A queue needs it to retry only the other writes of a transaction.
+pub(super) const CANCELLED_STATEMENT: &str = "x-ringlite-cancelled";
 /// The header with which a client makes its own retries safe.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// A longer body is parsed on another thread.
@@ -234,6 +237,7 @@ async fn respond(
     }
     let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
     let failure = worst.map(|error| (error.code(), error.kind()));
+    let cancelled = cancelled_statement(&results);
     name_timeout(batch, &mut results);
     let time = parameters.has("timings").then(|| started.elapsed());
     let is_strong = |level: &str| level.eq_ignore_ascii_case("strong");
@@ -266,7 +270,20 @@ async fn respond(
     if let Some(failure) = failure {
         describe_error(&mut response, failure);
     }
+    if let Some(position) = cancelled {
+        response
+            .headers_mut()
+            .insert(CANCELLED_STATEMENT, position.into());
+    }
     response
+}
+
+/// The position of the cancelled statement. An error of the whole batch has no duration.
+fn cancelled_statement(results: &BatchResults) -> Option<usize> {
+    match results.last()? {
+        (StatementResult::Failed(error), 1..) if error.is_cancellation() => Some(results.len() - 1),
+        _ => None,
+    }
 }
 
 /// Adds the headers with the code and kind of an error that has status 200.

@@ -87,6 +87,7 @@ struct Queued {
     options: String,
     /// Empty if the client only waits for earlier writes.
     body: Bytes,
+    statement_count: usize,
     is_text: bool,
     idempotency_key: Option<HeaderValue>,
     can_merge: bool,
@@ -183,6 +184,7 @@ async fn admit(
             true => Bytes::new(),
             false => request.body,
         },
+        statement_count: parsed.statements.len(),
         is_text,
         can_merge: !is_text
             && idempotency_key.is_none()

@@ -69,11 +69,17 @@ enum Outcome {
     NotExecuted,
     /// A statement is invalid. As in rqlite, that is only logged.
     Invalid(String),
+    /// An operator has cancelled it.
+    Cancelled {
+        /// The position of the statement that was running, if the leader has reported it.
+        statement: Option<usize>,
+        message: String,
+    },
     Lost(Loss),
 }
 
-/// Runs a group of writes in one transaction, or one by one if that is rolled back. Returns the
-/// loss of each.
+/// Runs a group of writes in one transaction, or one by one if that is rolled back. A write
+/// that may be the reason for a cancellation does not run again. Returns the loss of each.
 pub(super) async fn deliver(
     http: &Rc<Http>,
     database: &str,
@@ -85,6 +91,7 @@ pub(super) async fn deliver(
              {UNKNOWN_CAUSE}. They will not be retried"
         );
     };
+    let mut cancelled = None;
     if group[0].can_merge {
         let body = merging::merge(group.iter().map(|write| &write.body));
         match run(http, &group[0], body, true).await {
@@ -94,14 +101,28 @@ pub(super) async fn deliver(
                 let loss = |write: &Queued| (!write.body.is_empty()).then_some(Loss::Unknown);
                 return group.iter().map(loss).collect();
             }
+            Outcome::Cancelled { statement, message } => cancelled = Some((statement, message)),
             _ => {}
         }
     }
-    let mut losses = Vec::new();
+    let (mut losses, mut statements) = (Vec::new(), 0..0);
     for write in group {
-        let outcome = run(http, write, write.body.clone(), false).await;
+        statements = statements.end..statements.end + write.statement_count;
+        let has = |statement: Option<usize>| {
+            statement.map_or(!statements.is_empty(), |position| {
+                statements.contains(&position)
+            })
+        };
+        let outcome = match cancelled.clone() {
+            Some((statement, message)) if has(statement) => {
+                Outcome::Cancelled { statement, message }
+            }
+            _ => run(http, write, write.body.clone(), false).await,
+        };
         match &outcome {
-            Outcome::Invalid(message) => warn!("a queued write to {database:?} failed: {message}"),
+            Outcome::Invalid(message) | Outcome::Cancelled { message, .. } => {
+                warn!("a queued write to {database:?} failed: {message}");
+            }
             Outcome::Lost(Loss::Failed(_, message)) => {
                 warn!("a queued write to {database:?} failed: {message}");
             }
@@ -110,6 +131,9 @@ pub(super) async fn deliver(
         }
         losses.push(match outcome {
             Outcome::Lost(loss) => Some(loss),
+            Outcome::Cancelled { message, .. } => {
+                Some(Loss::Failed(StatusCode::CONFLICT, message.into()))
+            }
             _ => None,
         });
     }
@@ -176,8 +200,20 @@ async fn interpret(response: Response, is_transaction: bool) -> Outcome {
         Some(None) => return Outcome::Done,
         Some(Some(rest)) => rest.split("\"}").next().unwrap_or_default().to_owned(),
     };
-    let code = head.headers.get(queries::ERROR_CODE);
-    let code = match code.and_then(|code| code.to_str().ok()?.parse().ok()) {
+    let number = |name| head.headers.get(name)?.to_str().ok()?.parse::<i32>().ok();
+    let (code, statement) = (
+        number(queries::ERROR_CODE),
+        number(queries::CANCELLED_STATEMENT),
+    );
+    let error = Error::Sqlite {
+        code: code.unwrap_or(ffi::SQLITE_INTERRUPT),
+        message: message.clone(),
+    };
+    if error.is_cancellation() {
+        let statement = statement.and_then(|position| position.try_into().ok());
+        return Outcome::Cancelled { statement, message };
+    }
+    let code = match code {
         Some(code) => code,
         None if head.headers.contains_key(SERVED_BY) => ffi::SQLITE_ERROR,
         None => return older_failure(message),
@@ -254,6 +290,14 @@ mod tests {
             assert!(matches!(stopped, Outcome::NotExecuted));
             let unknown = outcome(r#"{"results":[{"error":"the outcome is unknown: a"}]}"#);
             assert!(matches!(unknown, Outcome::Lost(Loss::Unknown)));
+            let cancelled = outcome(r#"{"results":[{"error":"an operator has stopped the a"}]}"#);
+            assert!(matches!(
+                cancelled,
+                Outcome::Cancelled {
+                    statement: None,
+                    ..
+                }
+            ));
         }
     }
 }

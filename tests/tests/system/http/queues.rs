@@ -188,6 +188,37 @@ fn a_queued_write_that_times_out_after_its_first_commit_names_the_timeout() {
 }
 
 #[test]
+fn a_cancelled_write_does_not_run_again_and_the_others_of_its_group_do() {
+    let (_directory, nodes, address) = one_node();
+    create_table(&address);
+    let mut lock = hold_write_lock(&nodes);
+    queue_inserts(&address);
+    results(
+        &address,
+        "/db/execute?queue",
+        &json!(["INSERT INTO t VALUES (-1)", ENDLESS]),
+    );
+    queue_inserts(&address);
+    lock.execute("ROLLBACK", &[]).unwrap();
+    let id = wait_until("the endless statement", || {
+        let status = lock.status().unwrap();
+        let mut running = status["running_statements"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let found = running.find(|it| it["sql"].to_string().contains("RECURSIVE"));
+        found
+            .and_then(|it| it["id"].as_u64())
+            .ok_or_else(|| status.to_string())
+    });
+    assert!(lock.stop_statement(id).unwrap());
+    let failed = flush(&address);
+    assert_eq!(failed.status, 409, "{failed:?}");
+    assert!(failed.text().contains("an operator"), "{failed:?}");
+    assert_eq!(values(&address, COUNTS), json!([[2 * QUEUED, QUEUED]]));
+}
+
+#[test]
 fn queued_writes_in_flight_survive_a_killed_leader() {
     let (_directory, mut nodes) = three_nodes();
     let (leader, follower) = leader_and_follower(&nodes);

@@ -21,7 +21,7 @@ use super::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::{Catalogue, SnapshotContent};
 use crate::positions::Positions;
-use crate::request::{Reply, RequestId, SessionId, TransactionState, Until};
+use crate::request::{Reply, RequestId, SessionId, StatementResult, TransactionState, Until};
 use crate::speculation::Speculation;
 use crate::{DatabaseId, Effect, Error};
 
@@ -152,6 +152,18 @@ fn rejection_reply(
     }
 }
 
+/// The error in a reply whose request an operator has cancelled.
+fn cancellation_in(reply: &Result<Reply, Error>) -> Option<&Error> {
+    let error = match reply {
+        Ok(Reply::Batch { answers, .. }) => match answers.last()? {
+            (StatementResult::Failed(error), _) => error,
+            _ => return None,
+        },
+        reply => reply.as_ref().err()?,
+    };
+    error.is_cancellation().then_some(error)
+}
+
 impl Clients {
     /// Responds to a request with a reply that does not come from a run.
     pub(crate) fn respond(
@@ -204,6 +216,9 @@ impl Clients {
             self.gate.confirmed_by_sender.remove(&request);
             return;
         };
+        if cancellation_in(&reply).is_some() {
+            self.retries.cancel(request);
+        }
         let written = self.gate.written.get(&request);
         let has_written = written.is_some();
         let reply = match reply {
@@ -284,7 +299,13 @@ impl Clients {
         held.extend(by_round.map(|(_, held)| held));
         held.extend(gate.ahead.drain(..).map(|seen| seen.held));
         for held in held {
-            self.reject(context, held.request, error.clone());
+            // After `error`, the next leader would run a cancelled request, or the rest of it.
+            if held.reply == Ok(Reply::Expired) {
+                self.respond(context, held.request, held.reply, Until::Now);
+            } else {
+                let error = cancellation_in(&held.reply).unwrap_or(error);
+                self.reject(context, held.request, error.clone());
+            }
         }
     }
 

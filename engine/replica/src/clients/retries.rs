@@ -34,7 +34,7 @@ pub(super) struct Retries {
 
 #[derive(Debug)]
 struct Running {
-    id: WriteId,
+    tag: WriteTag,
     /// Whether an earlier attempt has committed a part of it.
     is_resumed: bool,
 }
@@ -60,7 +60,7 @@ impl Retries {
     }
 
     pub(super) fn id_of(&self, request: RequestId) -> Option<WriteId> {
-        self.running.get(&request).map(|running| running.id)
+        self.running.get(&request).map(|running| running.tag.id())
     }
 
     pub(super) fn is_resumed(&self, request: RequestId) -> bool {
@@ -99,6 +99,17 @@ impl Retries {
 
     pub(super) fn is_empty(&self) -> bool {
         self.running.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Fences all attempts of a cancelled write, since its sender retries if the reply is lost. If
+    /// there are too many fences, that retry is not admitted either.
+    pub(super) fn cancel(&mut self, request: RequestId) {
+        if let Some(&Running { tag, .. }) = self.running.get(&request) {
+            self.fence(&WriteTag {
+                number: u32::MAX,
+                ..tag
+            });
+        }
     }
 
     fn is_fenced(&self, tag: &WriteTag) -> bool {
@@ -187,10 +198,10 @@ impl Clients {
             return self.respond(context, request, Ok(Reply::Expired), Until::Now);
         }
         if tag.attempt == Attempt::First && tag.key.is_none() {
-            return self.run_recorded(context, admission, request, attempt.work, id, None);
+            return self.run_recorded(context, admission, request, attempt.work, tag, None);
         }
         let mut running = self.retries.running.iter();
-        attempt.earlier = running.find(|(_, at)| at.id == id).map(|(at, _)| *at);
+        attempt.earlier = running.find(|(_, at)| at.tag.id() == id).map(|(at, _)| *at);
         let mut ahead = self.retries.waiting.range(..position);
         let is_behind = ahead.any(|at| at.request.session == request.session);
         if (is_behind || self.must_wait(admission, &attempt)) && !mutation!(RetryOvertakes) {
@@ -210,7 +221,7 @@ impl Clients {
                 return self.respond(context, request, Ok(Reply::Expired), Until::Now);
             }
         };
-        self.run_recorded(context, admission, request, attempt.work, id, progress);
+        self.run_recorded(context, admission, request, attempt.work, tag, progress);
     }
 
     fn must_wait(&self, admission: &Admission<'_>, attempt: &Waiting) -> bool {
@@ -231,7 +242,7 @@ impl Clients {
         admission: &Admission<'_>,
         request: RequestId,
         work: Work,
-        id: WriteId,
+        tag: WriteTag,
         progress: Option<Vec<u8>>,
     ) {
         if !matches!(work, Work::Execute(_) | Work::Query { .. } | Work::Batch(_)) {
@@ -244,10 +255,10 @@ impl Clients {
         }
         let is_resumed = progress.is_some();
         let running = &mut self.retries.running;
-        running.insert(request, Running { id, is_resumed });
+        running.insert(request, Running { tag, is_resumed });
         let recorded = RecordedWork {
             work,
-            id,
+            id: tag.id(),
             progress,
             has_changed_session: false,
         };

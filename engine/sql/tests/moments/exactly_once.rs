@@ -9,6 +9,7 @@ use ringlite_replica::rows::Value;
 use ringlite_replica::writes::{PendingWrite, WriteIds};
 use ringlite_replica::{Error, Input, Result};
 
+use super::batches::{ENDLESS, batch};
 use super::test_node::{TestNode, receive};
 
 const INSERT: &str = "INSERT INTO t (data) VALUES ('x')";
@@ -165,6 +166,54 @@ fn an_interrupted_script_is_not_offered_for_a_retry() {
     scene.node.handle_inputs([Input::Interrupted { session }]);
     scene.node.finish_workers();
     assert_eq!(scene.reply(first), Ok(Reply::Expired));
+}
+
+/// Sends a write that an operator cancels. Its reply waits at the gate.
+fn cancelled(scene: &mut Scene, pending: &mut PendingWrite, work: Work) -> RequestId {
+    scene.node.move_early();
+    let (session, tag) = (scene.session(), scene.tag(pending, Attempt::First));
+    let request = scene.send_in(session, work, tag);
+    scene.node.run_for_a_while();
+    scene
+        .node
+        .handle_inputs([Input::HolderCancelled { session }]);
+    scene.node.finish_workers();
+    assert_eq!(scene.node.answer(request), None);
+    request
+}
+
+#[test]
+fn a_cancelled_write_does_not_run_again_if_its_reply_is_lost() {
+    let mut scene = Scene::new();
+    let mut pending = scene.ids.begin();
+    let first = cancelled(&mut scene, &mut pending, script(ENDLESS));
+    assert_eq!(scene.reply(first), Err(Error::stopped_by_operator()));
+    assert_eq!(
+        scene.call(&mut pending, Attempt::Retry, INSERT),
+        Ok(Reply::Expired)
+    );
+    pending.finish();
+    let mut next = scene.ids.begin();
+    assert_eq!(scene.call(&mut next, Attempt::First, INSERT), inserted(1));
+}
+
+#[test]
+fn a_cancelled_write_is_not_sent_to_the_next_leader() {
+    for (work, expected) in [
+        (script(ENDLESS), Err(Error::stopped_by_operator())),
+        (script(&format!("{INSERT}; {ENDLESS}")), Ok(Reply::Expired)),
+        (
+            Work::Batch(batch(&[ENDLESS])),
+            Err(Error::stopped_by_operator()),
+        ),
+        (Work::Batch(batch(&[INSERT, ENDLESS])), Ok(Reply::Expired)),
+    ] {
+        let mut scene = Scene::new();
+        let mut pending = scene.ids.begin();
+        let request = cancelled(&mut scene, &mut pending, work);
+        scene.fail_over();
+        assert_eq!(scene.node.reply(request), expected);
+    }
 }
 
 #[test]

@@ -18,6 +18,21 @@ pub(super) async fn status_of(http: &Http, database: &str) -> Option<Status> {
     http.node.shards.of(database)?.status().await
 }
 
+/// The status of the first shard. If this node does not keep up with the log, as a spare never
+/// does, the members are those that the leader reports.
+async fn status_with_members(http: &Http, parameters: &Parameters) -> Option<ShardStatus> {
+    let mut status = http.node.shard_status(0).await?;
+    let timeout = parameters.timeout().min(PROBE_TIME_MAX);
+    if http.node.shards.all()?.first()?.readers.lags()
+        && let Some(leader) = &status.leader
+        && let Ok(Some(of_leader)) = probes::status_at(http, &leader.address, timeout).await
+        && of_leader.first.is_serving_leader()
+    {
+        status.members = of_leader.first.members;
+    }
+    Some(status)
+}
+
 /// A member in `/nodes` and `/leader`.
 #[derive(Debug, serde::Serialize)]
 struct NodeView {
@@ -56,7 +71,9 @@ fn node(http: &Http, member: &MemberStatus) -> NodeView {
 /// Probes each member from this node. Returns an object keyed by id, or a list with `ver=2`.
 pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
     let timeout = parameters.timeout().min(PROBE_TIME_MAX);
-    let status = http.node.shard_status(0).await.unwrap_or_default();
+    let status = status_with_members(http, parameters)
+        .await
+        .unwrap_or_default();
     let mut probes = Vec::new();
     for member in status.members {
         if parameters.has("nonvoters") || member.is_voter() {
@@ -100,7 +117,7 @@ async fn probe(http: Rc<Http>, member: MemberStatus, is_own: bool, timeout: Dura
 
 /// The leader, if there is one, probed as for `/nodes`.
 pub(super) async fn leader(http: &Rc<Http>, parameters: &Parameters) -> Option<Value> {
-    let status = http.node.shard_status(0).await?;
+    let status = status_with_members(http, parameters).await?;
     let member = status.members.into_iter().find(|member| member.leader)?;
     let is_own = member.id == status.id;
     let timeout = parameters.timeout().min(PROBE_TIME_MAX);
@@ -108,7 +125,7 @@ pub(super) async fn leader(http: &Rc<Http>, parameters: &Parameters) -> Option<V
 }
 
 pub(super) async fn status(http: &Http, account: Account, parameters: &Parameters) -> Value {
-    let status = http.node.shard_status(0).await;
+    let status = status_with_members(http, parameters).await;
     let extensions = http
         .node
         .extensions

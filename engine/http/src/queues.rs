@@ -172,8 +172,8 @@ async fn admit(
     let shard = http.router.shard(database_of(parameters));
     if idempotency_key.is_some() && !shard.is_some_and(|shard| shard.records_write_ids()) {
         // The leader's rejection would come after the response, and lose the write.
-        let reason = "Idempotency-Key with queue needs a voter or standby of a cluster at format \
-                      level 6: use such a node, or omit queue";
+        let reason = "Idempotency-Key with queue needs a cluster at format level 6: upgrade all \
+                      members, or omit the header";
         return Err(plain(StatusCode::BAD_REQUEST, reason));
     }
     Ok(Queued {

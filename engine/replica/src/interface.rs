@@ -258,6 +258,8 @@ pub enum ClusterEvent {
     Recovered(BTreeSet<u64>),
     /// Whether each of these nodes, which may include this one, was built with change capture.
     Capture(Vec<(NodeId, bool)>),
+    /// The format level that the leader has reported to a node that lacks its log.
+    FormatLevel(FormatLevel),
 }
 
 /// An action that the runtime performs for a replica.

@@ -3,6 +3,7 @@
 mod hrana;
 mod passwords;
 mod revocation;
+mod spares;
 
 use std::path::Path;
 use std::process::Command;

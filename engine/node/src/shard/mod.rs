@@ -41,6 +41,7 @@ mod replica_handle;
 mod runs;
 mod services;
 pub mod snapshots;
+mod spare;
 mod statements;
 mod status;
 mod timer;

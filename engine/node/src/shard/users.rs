@@ -5,7 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, rows::Value};
+use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
 
 use super::commands::ShardCommand;
 use super::halt::Halt;
@@ -32,11 +33,21 @@ pub(super) struct UsersDatabase {
     /// Whether this node's copy may be out of date, and so is not published yet. That is the case
     /// at least until the replay at startup has ended.
     may_be_stale: Cell<bool>,
+    /// What is published in its place, on a spare.
+    copy: RefCell<Option<LeaderCopy>>,
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
     peers: Rc<Peers>,
     shards: Shards,
     halt: Halt,
+}
+
+/// The users that the leader has returned.
+pub(super) struct LeaderCopy {
+    /// `None` if there are none.
+    pub(super) table: Option<Table>,
+    /// A log that is applied up to here has these users, or newer ones.
+    pub(super) committed: u64,
 }
 
 impl UsersDatabase {
@@ -50,6 +61,7 @@ impl UsersDatabase {
         Rc::new(Self {
             id: Cell::default(),
             may_be_stale: Cell::new(peers.place().owns(USERS_DATABASE)),
+            copy: RefCell::default(),
             replica: replica.clone(),
             sql: Rc::clone(sql),
             peers: Rc::clone(peers),
@@ -101,8 +113,24 @@ impl UsersDatabase {
     /// Puts the users and permissions that are committed on this node into effect.
     pub(super) fn mark_current(&self) {
         if self.may_be_stale.replace(false) {
+            self.copy.take();
             self.publish();
         }
+    }
+
+    /// Puts the leader's users into effect, until this node's own are at least as new.
+    pub(super) fn adopt(self: &Rc<Self>, copy: LeaderCopy) {
+        if (self.copy.take()).is_none_or(|before| before.table != copy.table) {
+            self.set(copy.table.clone());
+        }
+        self.copy.replace(Some(copy));
+        if !self.may_be_stale.replace(true) {
+            executor::spawn(Rc::clone(self).catch_up()).detach();
+        }
+    }
+
+    pub(super) fn uses_copy(&self) -> bool {
+        self.copy.borrow().is_some()
     }
 
     /// Waits until this node has applied the leader's commit index. Becoming leader also ends the
@@ -110,9 +138,10 @@ impl UsersDatabase {
     async fn catch_up(self: Rc<Self>) {
         let mut committed = None;
         while self.may_be_stale.get() && !self.halt.is_raised() {
-            match committed {
+            let of_copy = self.copy.borrow().as_ref().map(|copy| copy.committed);
+            match committed.max(of_copy) {
                 None => committed = self.committed_at_leader().await,
-                Some(index) if self.replica.with(|replica| replica.status().applied.0) >= index => {
+                Some(index) if self.replica.with(Replica::serves_at).0.0 >= index => {
                     return self.mark_current();
                 }
                 Some(_) => {}
@@ -150,16 +179,20 @@ impl UsersDatabase {
                          connect: start it with --tls-ca, --tls-cert and --tls-key"
                     );
                 }
-                self.shards.users().set(table);
-                for shard in self.shards.all().unwrap_or_default() {
-                    // A stopped shard has no sessions to check.
-                    drop(shard.commands.send(ShardCommand::PermissionsChanged));
-                }
+                self.set(table);
             }
             Err(error) => error!(
                 "cannot read the users, so the previous permissions stay in effect on this node: \
                  {error}"
             ),
+        }
+    }
+
+    fn set(&self, table: Option<Table>) {
+        self.shards.users().set(table);
+        for shard in self.shards.all().unwrap_or_default() {
+            // A stopped shard has no sessions to check.
+            drop(shard.commands.send(ShardCommand::PermissionsChanged));
         }
     }
 
@@ -174,16 +207,23 @@ impl UsersDatabase {
             Err(_) => return Ok(None),
         };
         let mut reader = Reader::connect(id, &handle)?;
-        let mut read =
-            |sql| match reader.query(sql, &[], TABLE_BYTES_MAX, &RunLimits::default(), true) {
+        read_table(|sql| {
+            match reader.query(sql, &[], TABLE_BYTES_MAX, &RunLimits::default(), true) {
                 Ok(rows) => rows,
                 Err(ReadFailure::Connection(error)) => Err(error),
                 Err(ReadFailure::Writes) => unreachable!("the statement reads"),
-            };
-        // An application's own database may have the same name.
-        match read(HAS_TABLES)?.rows.first().map(Vec::as_slice) {
-            Some([Value::Integer(2)]) => read(READ_ALL).map(|rows| Some(Table::from_rows(&rows))),
-            _ => Ok(None),
-        }
+            }
+        })
+    }
+}
+
+/// Reads the users from their database. `None` if it has none.
+pub(super) fn read_table<E>(
+    mut query: impl FnMut(&'static str) -> Result<RowBatch, E>,
+) -> Result<Option<Table>, E> {
+    // An application's own database may have the same name.
+    match query(HAS_TABLES)?.rows.first().map(Vec::as_slice) {
+        Some([Value::Integer(2)]) => query(READ_ALL).map(|rows| Some(Table::from_rows(&rows))),
+        _ => Ok(None),
     }
 }

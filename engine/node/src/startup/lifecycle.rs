@@ -434,6 +434,10 @@ fn contact_members(
         let seeds = setup.seeds.clone();
         executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
     }
+    // An application that manages its cluster sends no requests to spares.
+    if setup.managed.is_none() {
+        executor::spawn(Rc::clone(shard).follow_without_log()).detach();
+    }
     if shard.place().is_first() {
         executor::spawn(save_homes(Rc::clone(shard), directory.clone())).detach();
         let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());

@@ -19,7 +19,7 @@ use crate::context::Context;
 /// The format level of a shard's log, and the levels that its members support.
 #[derive(Clone, Debug)]
 pub struct FormatLevels {
-    /// The level that applies to new entries.
+    /// The level that applies to new entries, as far as this node knows.
     pub reached: FormatLevel,
     /// The highest level that this node and each connected node support.
     pub understood: BTreeMap<NodeId, FormatLevel>,
@@ -29,6 +29,8 @@ pub struct FormatLevels {
 #[derive(Debug, Default)]
 pub(crate) struct PeerLevels {
     highest: BTreeMap<NodeId, FormatLevel>,
+    /// The level of the leader's log, if this node has had to request it.
+    reported: FormatLevel,
 }
 
 impl PeerLevels {
@@ -40,11 +42,19 @@ impl PeerLevels {
         self.highest.remove(&peer);
     }
 
+    pub(crate) fn report(&mut self, reached: FormatLevel) {
+        self.reported = self.reported.max(reached);
+    }
+
+    pub(crate) fn reported(&self) -> FormatLevel {
+        self.reported
+    }
+
     pub(crate) fn format_levels(&self, context: &Context) -> FormatLevels {
         let mut understood = self.highest.clone();
         understood.insert(context.raft.id(), context.config.raft.format_level_max);
         FormatLevels {
-            reached: context.format_level(),
+            reached: context.format_level().max(self.reported),
             understood,
         }
     }

@@ -48,6 +48,7 @@ impl Replica {
             ClusterEvent::VotersOfOtherShards(ids) => self.members.set_voters_of_other_shards(ids),
             ClusterEvent::Recovered(all) => self.members.recovered.set(all),
             ClusterEvent::Capture(reports) => self.members.capture.record(reports),
+            ClusterEvent::FormatLevel(level) => self.members.levels.report(level),
             ClusterEvent::Settings(settings) => self.members.settings.adopt_settings(settings),
         }
     }

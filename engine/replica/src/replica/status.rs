@@ -61,7 +61,8 @@ impl Replica {
             is_recorded: self
                 .writes
                 .start_index()
-                .is_some_and(|at| at <= raft.commit),
+                .is_some_and(|at| at <= raft.commit)
+                || self.members.levels.reported() >= FormatLevel::WRITE_IDS,
         }
     }
 

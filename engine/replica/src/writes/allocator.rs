@@ -65,7 +65,7 @@ impl WriteIds {
         self.0.committed.fetch_max(index.0, Ordering::Release);
     }
 
-    /// Whether this node knows that the cluster records write ids. A spare may not know.
+    /// Whether this node knows that the cluster records write ids.
     pub fn is_recorded(&self) -> bool {
         self.0.is_recorded.load(Ordering::Acquire)
     }

@@ -10,6 +10,7 @@ mod placement;
 mod queues;
 mod reads;
 mod results;
+mod spares;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -96,6 +96,7 @@ impl Shard {
         let mut timer = Timer::new(Rc::clone(&self.activity), heartbeat_ticks);
         while !self.halted.is_raised() {
             self.members.report_own_removal();
+            self.publisher.report_fences();
             let has_requests = !self.waiters.borrow().is_empty();
             timer.wait(&self.clock, self.status(), has_requests).await;
             self.repairs.start_new();

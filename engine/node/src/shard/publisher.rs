@@ -20,6 +20,7 @@ pub(super) struct Publisher {
     published: Cell<Option<(LogIndex, bool, Option<NodeId>)>>,
     /// On the first shard: identifies the guidance that the other shards last received.
     guidance: Cell<Option<GuidanceStamp>>,
+    warns_of_fences: Cell<bool>,
     handle: ShardHandle,
     shards: Shards,
     replica: ReplicaHandle,
@@ -31,6 +32,7 @@ impl Publisher {
         Self {
             published: Cell::new(None),
             guidance: Cell::new(None),
+            warns_of_fences: Cell::new(false),
             handle: shards.at(peers.place()).clone(),
             shards: shards.clone(),
             replica: replica.clone(),
@@ -81,6 +83,24 @@ impl Publisher {
             .replica
             .with(|at| at.leader_id().map(|_| at.consensus().term));
         self.handle.readers.leadership().set_term(term);
+    }
+
+    /// Warns for as long as the table of write fences is full. Called with each tick.
+    pub(super) fn report_fences(&self) {
+        let is_full = self.replica.with(Replica::has_too_many_fences);
+        if self.warns_of_fences.replace(is_full) == is_full {
+            return;
+        }
+        let prefix = self.peers.place().prefix();
+        let warning = is_full.then(|| {
+            format!(
+                "{prefix}too many writers have retried at this leader, so a write whose connection \
+                 breaks may now report an unknown outcome: check the network, and run `ringlite \
+                 cluster transfer` to reset the limit"
+            )
+        });
+        let source = format!("{prefix}write fences");
+        self.shards.set_warnings(&source, Vec::from_iter(warning));
     }
 
     fn publish_leader(&self) {

@@ -112,6 +112,10 @@ impl Retries {
         }
     }
 
+    fn is_full(&self) -> bool {
+        self.fences.len() >= FENCES_MAX
+    }
+
     fn is_fenced(&self, tag: &WriteTag) -> bool {
         let fence = self.fences.get(&tag.writer);
         fence.is_some_and(|fence| (tag.sequence, tag.number) < *fence)
@@ -119,7 +123,7 @@ impl Retries {
 
     /// Fences the attempts before `tag`. Returns false if there are too many fences.
     fn fence(&mut self, tag: &WriteTag) -> bool {
-        if self.fences.len() >= FENCES_MAX && !self.fences.contains_key(&tag.writer) {
+        if self.is_full() && !self.fences.contains_key(&tag.writer) {
             return false;
         }
         let fence = self.fences.entry(tag.writer).or_default();
@@ -317,6 +321,10 @@ impl Clients {
         }
     }
 
+    pub(crate) fn has_too_many_fences(&self) -> bool {
+        self.retries.is_full()
+    }
+
     pub(crate) fn write_id_of(&self, request: RequestId) -> Option<WriteId> {
         self.retries.id_of(request)
     }
@@ -337,4 +345,26 @@ fn keys_unsupported(context: &Context, admission: &Admission<'_>) -> Error {
 
 fn earlier_attempt_runs() -> Error {
     Error::busy(BusyReason::EarlierAttempt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::writes::WriteIds;
+
+    #[test]
+    fn a_full_table_of_fences_is_reported_and_still_serves_its_writers() {
+        let (mut retries, tag) = (
+            Retries::default(),
+            WriteIds::new(0).begin().tag(Attempt::Retry),
+        );
+        for writer in 0..FENCES_MAX as u64 {
+            assert!(!retries.is_full() && retries.fence(&WriteTag { writer, ..tag }));
+        }
+        assert!(retries.is_full() && retries.fence(&tag));
+        assert!(!retries.fence(&WriteTag {
+            writer: u64::MAX,
+            ..tag
+        }));
+    }
 }

@@ -66,6 +66,11 @@ impl Replica {
         }
     }
 
+    /// Whether this leader can fence no further writers, whose retries it then does not admit.
+    pub fn has_too_many_fences(&self) -> bool {
+        self.clients.has_too_many_fences()
+    }
+
     /// The last durable entry of the log, if it is not applied yet.
     pub fn last_unapplied(&self) -> Option<LogIndex> {
         Some(self.context.raft.status().durable).filter(|durable| *durable > self.context.applied)

@@ -404,6 +404,29 @@ fn a_single_node_changes_its_address_by_a_recovery() {
 }
 
 #[test]
+fn the_pragma_for_foreign_keys_is_ignored_within_a_transaction() {
+    let mut members = [Member::new(1)];
+    members[0].start();
+    on_leader(&members, |leader| leader.open("app"));
+    let mut client = members[0].client();
+    client.open("app").unwrap();
+    let schema = "CREATE TABLE parent (id INTEGER PRIMARY KEY);
+                  CREATE TABLE child (id REFERENCES parent ON DELETE CASCADE);
+                  INSERT INTO parent VALUES (1), (2), (3); INSERT INTO child VALUES (1), (2), (3)";
+    for sql in [
+        schema,
+        "BEGIN; PRAGMA foreign_keys = OFF; DELETE FROM parent WHERE id = 1; COMMIT",
+        "DELETE FROM parent WHERE id = 2",
+        "PRAGMA foreign_keys = OFF",
+        "BEGIN; PRAGMA foreign_keys = ON; DELETE FROM parent WHERE id = 3; COMMIT",
+    ] {
+        client.execute(sql, &[]).unwrap();
+    }
+    let children = client.query("SELECT id FROM child", &[]).unwrap();
+    assert_eq!(children.rows, [[Value::Integer(3)]]);
+}
+
+#[test]
 fn a_stop_releases_the_name_of_the_socket() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(1, "1", directory.path()).unwrap();

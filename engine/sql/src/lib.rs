@@ -217,6 +217,12 @@ impl Sql {
         self.environment.foreign_keys.set(is_on);
     }
 
+    /// Sets whether `PRAGMA foreign_keys` has no effect within a transaction, as in SQLite.
+    pub fn pin_foreign_keys(&self, pins: bool) {
+        let flag = &self.environment.pins_foreign_keys;
+        flag.store(pins, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Sets the cluster's format level, on which some statements depend.
     pub fn set_format_level(&self, level: FormatLevel) {
         self.environment.set_format_level(level);

@@ -212,6 +212,11 @@ impl Settings {
         self.0[FOREIGN_KEYS].map(|value| value != 0)
     }
 
+    pub(super) fn with_foreign_keys(mut self, choice: Option<bool>) -> Self {
+        self.0[FOREIGN_KEYS] = choice.map(u32::from);
+        self
+    }
+
     /// Removes the settings that end with a transaction.
     pub fn forget_transient(&mut self) {
         self.0[DEFER_FOREIGN_KEYS] = None;
@@ -246,6 +251,8 @@ impl Settings {
 #[derive(Clone)]
 pub struct Environment {
     pub(super) foreign_keys: ForeignKeysDefault,
+    /// Whether `PRAGMA foreign_keys` has no effect within a transaction, as in SQLite.
+    pub(super) pins_foreign_keys: Arc<AtomicBool>,
     pub(super) functions: Functions,
     pub(super) statement_totals: Option<Arc<Totals>>,
     /// The directory for temporary files.
@@ -260,6 +267,7 @@ impl Environment {
     pub(super) fn new(temporary_directory: &Path) -> Self {
         Self {
             foreign_keys: ForeignKeysDefault::default(),
+            pins_foreign_keys: Arc::default(),
             functions: Functions::default(),
             statement_totals: None,
             temporary_directory: temporary_directory.into(),

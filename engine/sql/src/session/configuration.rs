@@ -1,5 +1,7 @@
 //! Applies the settings of a session to its connection.
 
+use std::sync::atomic::Ordering;
+
 use ringlite_replica::Error;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
@@ -17,6 +19,8 @@ use crate::subject::Subject;
 pub(super) struct Configuration {
     /// The default for foreign keys when the open transaction began.
     default_in_transaction: bool,
+    /// The session's own choice at that time.
+    chosen_in_transaction: Option<bool>,
     /// Whether foreign keys have been off in the open transaction.
     were_off_in_transaction: bool,
     /// The settings that have applied to a statement.
@@ -54,15 +58,30 @@ impl Configuration {
         &mut self,
         connection: &SessionConnection,
     ) -> Result<bool, Error> {
+        self.ignore_pinned_pragma(connection);
+        let chosen = authorizer::foreign_keys(connection.sqlite());
         if !connection.in_transaction() {
+            self.chosen_in_transaction = chosen;
             self.default_in_transaction = connection.environment().foreign_keys.get();
             self.were_off_in_transaction = false;
         }
-        let chosen = authorizer::foreign_keys(connection.sqlite());
         let is_on = chosen.unwrap_or(self.default_in_transaction);
         connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
         self.were_off_in_transaction |= !is_on;
         Ok(is_on && (chosen.is_none() || self.were_off_in_transaction))
+    }
+
+    /// Undoes a `PRAGMA foreign_keys` within a transaction, if the application expects that.
+    fn ignore_pinned_pragma(&self, connection: &SessionConnection) {
+        let is_pinned = connection
+            .environment()
+            .pins_foreign_keys
+            .load(Ordering::Relaxed);
+        if is_pinned && connection.in_transaction() {
+            let settings = authorizer::settings(connection.sqlite());
+            let settings = settings.with_foreign_keys(self.chosen_in_transaction);
+            authorizer::set_settings(connection.sqlite(), settings);
+        }
     }
 
     /// Records that a statement has started.
@@ -76,6 +95,7 @@ impl Configuration {
     ) -> Result<(), Error> {
         match statement.subject() {
             Some(Subject::Setting(setting)) => {
+                self.ignore_pinned_pragma(connection);
                 check_encoding(connection, *setting)?;
                 if marks::concerns(*setting) {
                     self.trailing.retain(|at| at.name() != setting.name());

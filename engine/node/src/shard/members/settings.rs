@@ -32,6 +32,8 @@ pub(in crate::shard) fn publish(settings: ClusterSettings, sql: &mut Sql, shards
 
 pub(in crate::shard) fn apply(settings: ClusterSettings, sql: &mut Sql) {
     sql.set_foreign_keys_default(settings.enforces_foreign_keys());
+    // The applications that manage their clusters are written for dqlite.
+    sql.pin_foreign_keys(settings.is_managed());
 }
 
 /// Makes the leader record the options of `introduction`, as soon as the format level allows.

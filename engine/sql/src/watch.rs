@@ -7,6 +7,7 @@ mod companion;
 mod notes;
 mod offload;
 mod slow_query_log;
+mod states;
 pub(super) mod thread_bound;
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
@@ -20,6 +21,7 @@ use ringlite_replica::{Error, request::StopReason};
 use ringlite_runtime::statements::Tracker;
 use ringlite_vfs::{DiskWait, Missing};
 use rusqlite::{InterruptHandle, ffi};
+use states::{Caller, Changes, CommitPhase, State, WriteAccess};
 use thread_bound::LoopLink;
 
 use super::verb::Verb;
@@ -106,13 +108,11 @@ pub(super) struct Watch {
     pages_read_since_write: AtomicU64,
     pages_rewritten: AtomicU64,
     verb: AtomicU8,
-    /// Whether the transaction has run statements that only remove data, and any other writes.
-    has_removed: AtomicBool,
-    has_added: AtomicBool,
+    changes: State<Changes>,
     slow_time_ns: AtomicU64,
     stop: AtomicU8,
-    /// Whether the shard has closed the session, so that no verdict will arrive.
-    is_abandoned: AtomicBool,
+    caller: Mutex<Caller>,
+    commit_phase: State<CommitPhase>,
     /// The pauser of the run's coroutine. Null outside a coroutine, where a run cannot be
     /// suspended.
     pauser: AtomicPtr<Pauser>,
@@ -123,8 +123,7 @@ pub(super) struct Watch {
     may_leave: AtomicBool,
     /// Whether the run has a thread to itself, and may block it.
     may_block: AtomicBool,
-    may_write: AtomicBool,
-    writes: AtomicBool,
+    write_access: State<WriteAccess>,
     /// The number of commits that the connection has made.
     commit_count: AtomicU64,
     /// Whether SQL that an extension runs has committed within a read-only statement.
@@ -139,12 +138,8 @@ pub(super) struct Watch {
     is_off_loop: AtomicBool,
     /// Whether it has paused in order to continue on the event loop.
     needs_event_loop: AtomicBool,
-    /// Whether it is within a commit to several databases.
-    is_committing: AtomicBool,
     /// Whether its session has attached databases.
     has_attached: AtomicBool,
-    /// Whether a statement has finished writing and is returning its rows.
-    is_returning: Mutex<bool>,
     /// The data that it needs from the disk, if it has paused for that.
     missing: Mutex<Option<Missing>>,
     /// The large transaction that it is about to commit.
@@ -153,8 +148,6 @@ pub(super) struct Watch {
     /// Why a collation has failed in the current step. An index may then be out of order.
     failed_comparison: Mutex<Option<String>>,
     has_failed_comparison: AtomicBool,
-    /// How many more checks neither pause nor stop a statement that has made a recorded commit.
-    grace_checks: AtomicU8,
 }
 
 const NEVER: u64 = u64::MAX;
@@ -174,18 +167,17 @@ impl Watch {
             pages_read_since_write: AtomicU64::new(0),
             pages_rewritten: AtomicU64::new(0),
             verb: AtomicU8::new(0),
-            has_removed: AtomicBool::new(false),
-            has_added: AtomicBool::new(false),
+            changes: State::initial(),
             slow_time_ns: AtomicU64::new(NEVER),
             stop: AtomicU8::new(0),
-            is_abandoned: AtomicBool::new(false),
+            caller: Mutex::new(Caller::Waiting),
+            commit_phase: State::initial(),
             pauser: AtomicPtr::new(std::ptr::null_mut()),
             is_thread_bound: AtomicBool::new(false),
             loop_link: Mutex::default(),
             may_leave: AtomicBool::new(true),
             may_block: AtomicBool::new(false),
-            may_write: AtomicBool::new(false),
-            writes: AtomicBool::new(false),
+            write_access: State::initial(),
             commit_count: AtomicU64::new(0),
             has_unannounced_commit: AtomicBool::new(false),
             is_heavy: AtomicBool::new(false),
@@ -193,15 +185,12 @@ impl Watch {
             check_steps: AtomicI32::new(0),
             is_off_loop: AtomicBool::new(false),
             needs_event_loop: AtomicBool::new(false),
-            is_committing: AtomicBool::new(false),
             has_attached: AtomicBool::new(false),
-            is_returning: Mutex::default(),
             missing: Mutex::default(),
             waiting: Mutex::default(),
             notes: Mutex::default(),
             failed_comparison: Mutex::default(),
             has_failed_comparison: AtomicBool::new(false),
-            grace_checks: AtomicU8::new(0),
         })
     }
 
@@ -236,8 +225,12 @@ impl Watch {
             now.saturating_add(nanos(limits.event_loop_time)),
             Ordering::Relaxed,
         );
-        self.may_write.store(may_write, Ordering::Relaxed);
-        self.writes.store(writes, Ordering::Relaxed);
+        self.write_access.set(match (may_write, writes) {
+            (false, false) => WriteAccess::Denied,
+            (true, false) => WriteAccess::Offered,
+            (true, true) => WriteAccess::Writing,
+            (false, true) => WriteAccess::Finishing,
+        });
         self.set_off_loop(false);
     }
 
@@ -262,8 +255,7 @@ impl Watch {
         let begun = self.begun_at.load(Ordering::Relaxed);
         self.transaction_begun_at.store(begun, Ordering::Relaxed);
         self.pages_read.store(0, Ordering::Relaxed);
-        self.has_removed.store(false, Ordering::Relaxed);
-        self.has_added.store(false, Ordering::Relaxed);
+        self.changes.set(Changes::None);
     }
 
     /// The time since [`Watch::begin_transaction`].
@@ -334,8 +326,13 @@ impl Watch {
 
     /// Checks the clock, pauses if the time slice is over, and returns whether the run must stop.
     pub(super) fn must_stop(&self) -> bool {
-        if self.is_committing.load(Ordering::Relaxed) || self.use_grace() {
-            return false;
+        match self.commit_phase.get() {
+            CommitPhase::Outside(0) => {}
+            CommitPhase::Outside(grace) => {
+                self.commit_phase.set(CommitPhase::Outside(grace - 1));
+                return false;
+            }
+            CommitPhase::Joint(_) => return false,
         }
         if self.is_stopped() {
             return true;
@@ -398,18 +395,29 @@ impl Watch {
     /// pauses nor stops, because other sessions on this event loop would block until its end.
     /// SQLite also calls the progress handler after a COMMIT has taken effect, before it returns.
     pub(super) fn set_committing(&self, is_committing: bool) {
-        self.is_committing.store(is_committing, Ordering::Relaxed);
+        let (CommitPhase::Outside(grace) | CommitPhase::Joint(grace)) = self.commit_phase.get();
+        self.commit_phase.set(match is_committing {
+            true => CommitPhase::Joint(grace),
+            false => CommitPhase::Outside(grace),
+        });
+    }
+
+    fn is_committing(&self) -> bool {
+        matches!(self.commit_phase.get(), CommitPhase::Joint(_))
     }
 
     /// Sets whether a statement has finished writing and is returning its rows.
     pub(super) fn set_returning(&self, is_returning: bool) {
-        *self.returning() = is_returning;
+        let mut caller = self.caller();
+        *caller = match *caller {
+            Caller::Gone => Caller::Gone,
+            _ if is_returning => Caller::ReadingWrittenRows,
+            _ => Caller::Waiting,
+        };
     }
 
-    fn returning(&self) -> MutexGuard<'_, bool> {
-        self.is_returning
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn caller(&self) -> MutexGuard<'_, Caller> {
+        self.caller.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn has_attached(&self) -> bool {
@@ -428,9 +436,7 @@ impl Watch {
 
     /// Whether the run may pause at this point.
     fn may_pause(&self) -> bool {
-        self.can_yield()
-            && self.may_leave.load(Ordering::Relaxed)
-            && !self.is_committing.load(Ordering::Relaxed)
+        self.can_yield() && self.may_leave.load(Ordering::Relaxed) && !self.is_committing()
     }
 
     /// Yields the event loop or the worker to other runs. Returns false if that is impossible.
@@ -464,18 +470,31 @@ impl Watch {
 
     /// Whether the run may take the write lock.
     pub(super) fn may_write(&self) -> bool {
-        self.may_write.load(Ordering::Relaxed)
+        matches!(
+            self.write_access.get(),
+            WriteAccess::Offered | WriteAccess::Writing
+        )
+    }
+
+    fn writes(&self) -> bool {
+        matches!(
+            self.write_access.get(),
+            WriteAccess::Writing | WriteAccess::Finishing
+        )
     }
 
     /// From now on the run may not take the write lock.
     pub(super) fn forbid_writing(&self) {
-        self.may_write.store(false, Ordering::Relaxed);
+        self.write_access.set(match self.writes() {
+            true => WriteAccess::Finishing,
+            false => WriteAccess::Denied,
+        });
     }
 
-    /// Records the start of a writing statement.
+    /// Records the start of a writing statement, in a run that may write.
     pub(super) fn note_write(&self, verb: Verb) {
         self.verb.store(verb as u8, Ordering::Relaxed);
-        self.writes.store(true, Ordering::Relaxed);
+        self.write_access.set(WriteAccess::Writing);
     }
 
     pub(super) fn commit_count(&self) -> u64 {
@@ -491,20 +510,21 @@ impl Watch {
 
     /// Records a statement that changes data, and whether it only removes data.
     pub(super) fn note_change(&self, only_removes: bool) {
-        match only_removes {
-            true => self.has_removed.store(true, Ordering::Relaxed),
-            false => self.has_added.store(true, Ordering::Relaxed),
-        }
+        let change = match only_removes {
+            true => Changes::OnlyRemovals,
+            false => Changes::Any,
+        };
+        self.changes.set(self.changes.get().max(change));
     }
 
     /// Records that the run leaves the event loop. It may then take the write lock only if it has
     /// already started to write. Returns whether it has.
     pub(super) fn leave(&self) -> bool {
-        let writes = self.writes.load(Ordering::Relaxed);
-        let may_write = writes && self.may_write();
-        self.may_write.store(may_write, Ordering::Relaxed);
+        if self.write_access.get() == WriteAccess::Offered {
+            self.write_access.set(WriteAccess::Denied);
+        }
         self.set_off_loop(true);
-        writes
+        self.writes()
     }
 }
 
@@ -514,7 +534,7 @@ impl DiskWait for Watch {
         // Reading the first page starts a database's read snapshot, and the snapshots of several
         // databases must be taken at the same moment.
         let begins_snapshot = self.has_attached() && missing.offset == 0;
-        if self.is_committing.load(Ordering::Relaxed) || begins_snapshot {
+        if self.is_committing() || begins_snapshot {
             return false;
         }
         self.set_missing(Some(missing));
@@ -547,7 +567,7 @@ impl Stopper {
     /// Stops the run of a closed session for good. An application's thread may still use the
     /// connection afterwards.
     pub(super) fn abandon(&self) {
-        self.watch.is_abandoned.store(true, Ordering::Relaxed);
+        *self.watch.caller() = Caller::Gone;
         self.stop(StopReason::Interrupted);
     }
 
@@ -555,8 +575,8 @@ impl Stopper {
     /// SQLite would roll back changes that the client has already seen. The rows are finite, and
     /// resetting the statement between two batches keeps its changes.
     pub(super) fn interrupt_for_client(&self) {
-        let is_returning = self.watch.returning();
-        if !*is_returning {
+        let caller = self.watch.caller();
+        if *caller != Caller::ReadingWrittenRows {
             self.stop(StopReason::Interrupted);
         }
     }

@@ -9,6 +9,7 @@ use ringlite_replica::request::StopReason;
 use ringlite_vfs::{CommitNote, Companion, LargeCommit, Progress, Refusal, Verdict};
 
 use super::Watch;
+use super::states::{Caller, Changes};
 
 /// How often a blocked thread checks whether its large transaction may commit.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -55,7 +56,7 @@ impl Watch {
         if is_open && self.now() >= ends_at {
             self.stop(StopReason::StatementTime);
         }
-        is_open && !self.is_stopped() && !self.is_abandoned.load(Ordering::Relaxed)
+        is_open && !self.is_stopped() && *self.caller() != Caller::Gone
     }
 }
 
@@ -86,7 +87,7 @@ impl Companion for Watch {
         );
         let makes_progress = read_since_write <= PASSES_MAX * progress.pages_in_all
             && rewritten <= REWRITES_MAX * progress.pages_in_all;
-        if makes_progress && self.writes.load(Ordering::Relaxed) {
+        if makes_progress && self.writes() {
             self.restart_timeout();
         }
         !self.may_leave.load(Ordering::Relaxed) || !self.must_stop()
@@ -101,14 +102,14 @@ impl Companion for Watch {
     fn note_commit(&self) -> Option<CommitNote> {
         self.commit_count
             .store(self.commit_count() + 1, Ordering::Relaxed);
-        if !self.writes.load(Ordering::Relaxed) {
+        if !self.writes() {
             self.has_unannounced_commit.store(true, Ordering::Relaxed);
         }
         self.note_for_commit()
     }
 
     fn frees_space(&self) -> bool {
-        self.has_removed.load(Ordering::Relaxed) && !self.has_added.load(Ordering::Relaxed)
+        self.changes.get() == Changes::OnlyRemovals
     }
 
     fn before_commit(&self, large: LargeCommit) -> Verdict {
@@ -120,13 +121,13 @@ impl Companion for Watch {
                  back: make it smaller, or {remedy} (the limit is lower with --memory)"
             )))
         };
-        if self.is_committing.load(Ordering::Relaxed) {
+        if self.is_committing() {
             return whole(
                 "holds the write locks of several databases",
                 "write to only one",
             );
         }
-        if !self.writes.load(Ordering::Relaxed) {
+        if !self.writes() {
             // The shard looks for offers only in runs that hold the write lock.
             return whole(
                 "an extension runs within a read-only statement",

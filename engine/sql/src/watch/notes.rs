@@ -1,12 +1,12 @@
 //! The notes that attach a write's id and progress to its commits.
 
-use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
 use ringlite_replica::writes::WriteId;
 use ringlite_vfs::CommitNote;
 
 use super::Watch;
+use super::states::CommitPhase;
 
 /// SQLite calls its progress handler after a commit, before the statement returns. An interrupt
 /// there would replace the statement's result, and a pause would delay the capture. The number is
@@ -31,7 +31,7 @@ impl Watch {
     /// Later commits belong to this write, or to none. [`Watch::complete_note`] must follow each.
     pub(in super::super) fn record_as(&self, id: Option<WriteId>) {
         *self.notes() = Notes { id, note: None };
-        self.grace_checks.store(0, Ordering::Relaxed);
+        self.set_grace(0);
     }
 
     /// Later commits belong to this write, with progress that is known in advance.
@@ -52,7 +52,7 @@ impl Watch {
             && let Some(note) = notes.note.take()
         {
             note.complete(id.note(&progress()));
-            self.grace_checks.store(0, Ordering::Relaxed);
+            self.set_grace(0);
         }
     }
 
@@ -63,16 +63,14 @@ impl Watch {
             Some(_) => notes.note.get_or_insert_default(),
             None => notes.note.as_mut()?,
         };
-        self.grace_checks.store(GRACE_CHECKS, Ordering::Relaxed);
+        self.set_grace(GRACE_CHECKS);
         Some(note.clone())
     }
 
-    /// Whether this check for an interrupt is skipped.
-    pub(super) fn use_grace(&self) -> bool {
-        let left = self.grace_checks.load(Ordering::Relaxed);
-        if left > 0 {
-            self.grace_checks.store(left - 1, Ordering::Relaxed);
-        }
-        left > 0
+    fn set_grace(&self, checks: u8) {
+        self.commit_phase.set(match self.commit_phase.get() {
+            CommitPhase::Outside(_) => CommitPhase::Outside(checks),
+            CommitPhase::Joint(_) => CommitPhase::Joint(checks),
+        });
     }
 }

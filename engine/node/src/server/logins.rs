@@ -1,5 +1,6 @@
 //! Password authentication, for dqlite's protocol and for HTTP.
 
+mod passwords;
 mod throttle;
 
 use std::cell::RefCell;
@@ -10,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use passwords::Passwords;
 use ringlite_replica::{BusyReason, Error};
 use throttle::{Admission, Credentials, Throttle};
 
@@ -18,7 +20,7 @@ use ringlite_protocol::Principal;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::printable::shorten;
-use ringlite_sql::users::{PasswordError, Passwords, Refused, Users};
+use ringlite_sql::users::{PasswordError, Refused, Users};
 
 /// A failed login takes at least this long, whether or not the user exists.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);

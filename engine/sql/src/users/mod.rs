@@ -3,7 +3,7 @@
 //! The shard with the users database publishes each commit ([`Users::set`]) before it is
 //! acknowledged. Every external request is checked against the published state.
 
-mod passwords;
+pub mod passwords;
 mod permissions;
 mod setup;
 mod table;
@@ -11,8 +11,7 @@ mod table;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-pub use passwords::as_typed;
-pub use passwords::{PasswordError, Passwords};
+pub use passwords::{PasswordError, as_typed};
 pub use permissions::Permissions;
 use ringlite_replica::request::Account;
 pub use setup::hash_password;

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use ringlite_api::StatementKind;
 use ringlite_replica::request::{Batch, BatchUse};
 use ringlite_session::BatchMemory;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::is_one_of;
 
 use super::prepared::{Prepared, Scope};
 
@@ -79,6 +81,21 @@ impl Chain {
         self.locks_early = rest.iter().any(|step| is_inner(step) && !is_select(step));
         if !self.locks_early && rest.last().is_none_or(is_inner) {
             self.steps.truncate(1);
+        }
+    }
+
+    /// Makes a plain BEGIN that runs alone take the write lock, if the `later` statements of its
+    /// HTTP request may read and then write in its transaction. They could otherwise conflict.
+    pub(super) fn look_ahead(&mut self, later: impl Iterator<Item = Arc<str>>) {
+        const WRITES: &[&str] = &[
+            "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "ALTER", "DROP",
+        ];
+        const CONTROLS: &[&str] = &["BEGIN", "COMMIT", "END", "ROLLBACK"];
+        if matches!(&self.steps[..], [only] if only.is_plain_begin()) {
+            let later = later.take(STEPS_MAX);
+            let mut inner = later.take_while(|sql| !is_one_of(first_keyword(sql), CONTROLS));
+            let first_write = inner.position(|sql| is_one_of(first_keyword(&sql), WRITES));
+            self.locks_early = first_write > Some(0);
         }
     }
 

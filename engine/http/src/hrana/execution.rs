@@ -111,15 +111,15 @@ impl<'a> Execution<'a> {
         let last = requests.iter().rposition(runs);
         for (number, request) in requests.iter().enumerate() {
             self.is_last = Some(number) == last;
-            answers.push(self.answer(request).await?);
+            answers.push(self.answer(request, &requests[number + 1..]).await?);
             self.pacer.yield_if_due().await;
         }
         Ok((answers, self.results))
     }
 
-    async fn answer(&mut self, request: &Request) -> Attempted<Answer> {
+    async fn answer(&mut self, request: &Request, later: &[Request]) -> Attempted<Answer> {
         Ok(match request {
-            Request::Execute(statement) => Answer::Execute(self.execute(statement).await?),
+            Request::Execute(statement) => Answer::Execute(self.execute(statement, later).await?),
             Request::Batch(steps) => Answer::Batch(self.batch(steps).await?),
             Request::Sequence(statement) => match self.sql_of(statement) {
                 Ok(sql) => self.sequence(&sql).await?,
@@ -173,11 +173,17 @@ impl<'a> Execution<'a> {
         Prepared::new(&self.sql_of(statement)?, statement).await
     }
 
-    async fn execute(&mut self, statement: &Statement) -> Attempted<Outcome> {
-        match self.prepare(statement).await {
-            Ok(prepared) => self.run_one(prepared).await,
-            Err(problem) => Ok(Err(problem)),
-        }
+    async fn execute(&mut self, statement: &Statement, later: &[Request]) -> Attempted<Outcome> {
+        let mut chain = match self.prepare(statement).await {
+            Ok(prepared) => Chain::of_one(prepared),
+            Err(problem) => return Ok(Err(problem)),
+        };
+        let later = later.iter().filter_map(|request| match request {
+            Request::Execute(statement) => Some(statement),
+            _ => None,
+        });
+        chain.look_ahead(later.filter_map(|statement| self.sql_of(statement).ok()));
+        Ok(self.run(chain).await?.swap_remove(0))
     }
 
     fn new_chain(&self, first: Prepared) -> Chain {
@@ -218,6 +224,8 @@ impl<'a> Execution<'a> {
                 self.pacer.yield_if_due().await;
             }
             chain.decide_locking();
+            let later = steps[outcomes.len() + 1..].iter();
+            chain.look_ahead(later.filter_map(|step| self.sql_of(&step.stmt).ok()));
             self.is_last = is_last_request && Some(outcomes.len() + chain.steps.len() - 1) == last;
             outcomes.extend(self.run(chain).await?.into_iter().map(Some));
         }
@@ -302,6 +310,9 @@ impl<'a> Execution<'a> {
         let is_long = chain.steps.len() > 1;
         let outcomes = match &chain.steps[..] {
             [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
+            [_] if chain.locks_early && self.is_autocommit() => {
+                Box::pin(self.begin_with_lock(chain)).await?
+            }
             _ => self.run_in_session(chain).await?,
         };
         if let Some(Err(problem)) = outcomes.last() {
@@ -309,6 +320,17 @@ impl<'a> Execution<'a> {
             self.may_chain &= !is_long;
         }
         Ok(outcomes)
+    }
+
+    /// Runs a plain BEGIN as BEGIN IMMEDIATE. The client relies on its success, so after a failure
+    /// it runs as it is, and the transaction's first write gets the error.
+    async fn begin_with_lock(&mut self, begin: Chain) -> Attempted<Vec<Outcome>> {
+        let immediate = Prepared::without_values("BEGIN IMMEDIATE".into(), BatchUse::Both);
+        let outcomes = self.run_in_session(Chain::of_one(immediate)).await?;
+        match outcomes[0].is_ok() || self.stream.session.is_none() {
+            true => Ok(outcomes),
+            false => self.run_in_session(begin).await,
+        }
     }
 
     /// Only a rollback succeeds after an error has ended the transaction. The client may already
@@ -342,7 +364,9 @@ impl<'a> Execution<'a> {
         let results = match session.run(&self.http.batches, batch).await {
             Ok(Ok(_)) if only_begins => vec![done()],
             // The client has sent a plain BEGIN, and relies on its success.
-            Ok(Ok(mut results)) if chain.locks_early && results.len() == 1 => {
+            Ok(Ok(mut results))
+                if chain.locks_early && results.len() == 1 && chain.steps.len() > 1 =>
+            {
                 results.insert(0, done());
                 results
             }

@@ -252,6 +252,40 @@ fn a_transaction_whose_first_write_does_not_get_the_lock_never_autocommits() {
 }
 
 #[test]
+fn a_transaction_whose_request_shows_a_write_takes_the_lock_before_it_reads() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--busy-timeout", "1m"]);
+    let (address, null) = (&nodes.addresses()[0], Value::Null);
+    run(address, &null, &[execute("CREATE TABLE t (a)")]);
+    let statements = [
+        "BEGIN",
+        "SELECT count(*) FROM t",
+        "SAVEPOINT s",
+        INSERT,
+        "COMMIT",
+    ];
+    for requests in [
+        statements.map(execute).to_vec(),
+        vec![batch(&texts(&statements))],
+    ] {
+        let holder = run(address, &null, &[execute("BEGIN"), execute(INSERT)]);
+        // A reader does not wait.
+        run(
+            address,
+            &null,
+            &["BEGIN", "SELECT 1", "COMMIT"].map(execute),
+        );
+        thread::scope(|scope| {
+            scope.spawn(|| run(address, &null, &requests));
+            // Long enough for the SELECT to run, if it does not wait for the lock.
+            thread::sleep(std::time::Duration::from_millis(300));
+            run(address, &holder, &[execute("COMMIT")]);
+        });
+    }
+    assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[4]]));
+}
+
+#[test]
 fn every_step_of_a_transaction_that_may_have_committed_says_so() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--election-timeout", "2s"]);

@@ -48,7 +48,8 @@ impl Session {
     /// Takes the reply to the request for the connection. Nothing that may run on it ends the
     /// transaction, so a transaction that is over has been lost.
     fn take_back(&self, replied: Replied) -> Result<()> {
-        if replied.transaction == TransactionState::None {
+        let has_ended = replied.reply.as_ref().is_err_and(Error::ends_session);
+        if has_ended || replied.transaction == TransactionState::None {
             self.calls.with(ClientMachine::lose_transaction);
         }
         match replied.reply {

@@ -91,7 +91,9 @@ impl ClientMachine {
     /// The transaction, as the caller has seen it.
     pub fn transaction(&self) -> TransactionStatus {
         match self.view.status() {
-            TransactionStatus::None if self.order.has_begin() => TransactionStatus::Beginning,
+            TransactionStatus::None if self.order.has_pipelined_begin() => {
+                TransactionStatus::Beginning
+            }
             status => status,
         }
     }
@@ -134,8 +136,9 @@ impl ClientMachine {
         // A session for one transaction cannot begin another.
         call.traits.begins &= self.after_loss != AfterLoss::Final;
         // Blocking callers do not know of each other, so only a transaction orders them.
-        call.is_ordered |= call.traits.begins || self.transaction() != TransactionStatus::None;
-        call.number = self.order.append(call.is_ordered, call.traits);
+        call.is_ordered |=
+            call.traits.begins || self.order.has_begin() || !matches!(self.view, View::None);
+        call.number = self.order.append(call);
         call.stage = Stage::Attempting;
     }
 
@@ -339,7 +342,7 @@ impl ClientMachine {
             }
             Delivery::Lost { .. } | Delivery::Unsent => Err(Failure::NotExecuted),
         };
-        call.has_lost_session |= report.is_none();
+        call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
         let sql = call.sql.clone();
         let Some(conclusion) = call.settle(attempted) else {
@@ -367,11 +370,15 @@ impl ClientMachine {
             Delivery::Replied {
                 reply, transaction, ..
             } => {
-                call.has_lost_session = transaction.is_some();
-                reply.err().unwrap_or_else(Error::rolled_back_earlier)
+                call.has_lost_transaction = transaction.is_some();
+                reply.err().unwrap_or_else(|| match call.member {
+                    // A `RELEASE` whose result nobody has seen may have committed it.
+                    Some(member) if member.may_follow_commit => Error::OutcomeUnknown,
+                    _ => Error::rolled_back_earlier(),
+                })
             }
             _ => {
-                call.has_lost_session = true;
+                call.has_lost_transaction = true;
                 Error::NotLeader { leader: None }
             }
         };
@@ -409,12 +416,13 @@ impl ClientMachine {
         let result = call.explain(conclusion.result);
         let is_member = call.member.is_some();
         let state = match conclusion.state {
-            None if is_member && call.has_lost_session => Some(TransactionState::None),
+            None if is_member && call.has_lost_transaction => Some(TransactionState::None),
             // The request has not reached the session.
             None if is_member => Some(TransactionState::Open),
             state => state,
         };
         match (state, conclusion.transaction) {
+            _ if call.traits.discards_query => self.view.require_check(),
             (_, Some(transaction)) if self.after_loss == AfterLoss::Final => {
                 if result.is_ok() && matches!(self.view, View::None) {
                     self.view = View::Open(transaction.guarded());
@@ -428,7 +436,10 @@ impl ClientMachine {
                 Err(error) if is_member && self.view.member().is_some() => self.lose(call, error),
                 _ => self.view.close(),
             },
-            (Some(_), _) => self.view.note_open(call.number),
+            (Some(_), _) => {
+                let has_run = result.is_ok() && !call.traits.continues_query;
+                self.view.note_open(call.number, has_run);
+            }
             (None, _) => {}
         }
         (self.order).remove(call.number, call.is_ordered, result.is_ok());

@@ -94,7 +94,10 @@ impl Session {
         };
         match transaction.start(sql, mode).await {
             Ok(()) => Ok(transaction),
-            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened) => Err(Failure::NotExecuted),
+            // Neither text can commit anything, whatever has become of it.
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened | Error::OutcomeUnknown) => {
+                Err(Failure::NotExecuted)
+            }
             Err(error) => Err(Failure::Final(error)),
         }
     }

@@ -82,6 +82,7 @@ impl WriteIds {
             writer,
             key: None,
             last: None,
+            highest_term: None,
         }
     }
 
@@ -107,6 +108,8 @@ pub struct PendingWrite {
     writer: Writer,
     key: Option<[u8; 16]>,
     last: Option<WriteTag>,
+    /// That of any attempt so far. A client without a node may reach a former leader in between.
+    highest_term: Option<Term>,
 }
 
 impl PendingWrite {
@@ -116,14 +119,15 @@ impl PendingWrite {
         let shared = &self.ids.0;
         let term = Term(shared.term.load(Ordering::Acquire));
         let committed = LogIndex(shared.committed.load(Ordering::Acquire));
-        let last = self.last;
+        let (last, shares_term) = (self.last, self.highest_term >= Some(term));
+        self.highest_term = self.highest_term.max(Some(term));
         *self.last.insert(WriteTag {
             writer: self.writer.id,
             sequence: self.writer.sequence,
             number: last.map_or(0, |last| NUMBER_MAX.min(last.number + 1)),
             attempt,
             term,
-            shares_term: last.is_some_and(|last| last.term == term),
+            shares_term,
             after: last.map_or(committed, |last| last.after),
             key: self.key,
         })

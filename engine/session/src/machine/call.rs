@@ -152,6 +152,8 @@ pub struct Call {
     pub(super) traits: Traits,
     pub(super) retry: Retry,
     pub(super) number: u64,
+    /// Whether its caller may issue further calls before it returns.
+    pub(super) is_pipelined: bool,
     /// Whether it takes effect after the earlier calls.
     pub(super) is_ordered: bool,
     pub(super) stage: Stage,
@@ -159,7 +161,7 @@ pub struct Call {
     pub(super) member: Option<Member>,
     /// Whether its last attempt may commit.
     pub(super) may_commit: bool,
-    pub(super) has_lost_session: bool,
+    pub(super) has_lost_transaction: bool,
     pub(super) has_connected: bool,
     pub(super) must_pause: bool,
     pub(super) waits_since: Option<Instant>,
@@ -168,9 +170,9 @@ pub struct Call {
 }
 
 impl Call {
-    /// A call that runs SQL text. Unless it `is_ordered`, it may overtake calls outside a
+    /// A call that runs SQL text. Unless it `is_pipelined`, it may overtake calls outside a
     /// transaction.
-    pub fn new(work: &Work, is_ordered: bool) -> Self {
+    pub fn new(work: &Work, is_pipelined: bool) -> Self {
         let sql = match work {
             Work::Execute(Source::Text { sql, .. })
             | Work::Query {
@@ -184,11 +186,12 @@ impl Call {
             sql,
             retry: Retry::new(LEADER_TIMEOUT, WriteId::Automatic),
             number: 0,
-            is_ordered,
+            is_pipelined,
+            is_ordered: is_pipelined,
             stage: Stage::Idle,
             member: None,
             may_commit: false,
-            has_lost_session: false,
+            has_lost_transaction: false,
             has_connected: false,
             must_pause: false,
             waits_since: None,

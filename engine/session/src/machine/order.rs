@@ -16,8 +16,7 @@ use std::collections::BTreeMap;
 use ringlite_replica::Error;
 use rusqlite::ffi;
 
-use super::call::Destination;
-use super::transaction::Traits;
+use super::call::{Call, Destination};
 
 /// The calls that have not returned.
 #[derive(Debug, Default)]
@@ -35,6 +34,8 @@ pub(super) struct CallOrder {
 #[derive(Debug, Default)]
 struct Entry {
     begins: bool,
+    /// Whether its caller may have issued later calls that rely on its transaction.
+    is_relied_on: bool,
     ends: bool,
     /// Where it is in flight.
     sent_to: Option<Destination>,
@@ -60,11 +61,12 @@ impl CallOrder {
     }
 
     /// Adds a call, and returns its number.
-    pub(super) fn append(&mut self, is_ordered: bool, traits: Traits) -> u64 {
+    pub(super) fn append(&mut self, call: &Call) -> u64 {
         let number = self.next_number;
         self.next_number += 1;
-        if is_ordered {
-            let entry = self.ordered.entry(number).or_default();
+        if call.is_ordered {
+            let (entry, traits) = (self.ordered.entry(number).or_default(), call.traits);
+            entry.is_relied_on = traits.begins && call.is_pipelined;
             (entry.begins, entry.ends) = (traits.begins, traits.ends);
             self.begin_count += usize::from(traits.begins);
         } else {
@@ -76,6 +78,11 @@ impl CallOrder {
     /// Whether a call that may begin a transaction has not returned.
     pub(super) fn has_begin(&self) -> bool {
         self.begin_count > 0
+    }
+
+    /// Whether the caller of such a call is free to issue further ones.
+    pub(super) fn has_pipelined_begin(&self) -> bool {
+        self.has_begin() && self.ordered.values().any(|entry| entry.is_relied_on)
     }
 
     /// `is_alone`: it must not be in flight together with an earlier call.
@@ -143,14 +150,14 @@ impl CallOrder {
     }
 
     /// Ends a call. If it was to begin a transaction and has not succeeded, the later calls would
-    /// autocommit, and are cancelled.
+    /// autocommit, and are cancelled. Those behind a blocking call are from other threads, and run.
     pub(super) fn remove(&mut self, number: u64, is_ordered: bool, has_succeeded: bool) {
         if !is_ordered {
             self.unordered_count -= 1;
             return self.wake_first_from(0);
         }
         self.cancelled.remove(&number);
-        if self.take(number).is_some_and(|entry| entry.begins) && !has_succeeded {
+        if self.take(number).is_some_and(|entry| entry.is_relied_on) && !has_succeeded {
             while let Some((&later, _)) = self.ordered.range(number..).next() {
                 self.take(later);
                 self.cancelled.insert(later, not_run());

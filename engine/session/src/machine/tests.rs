@@ -197,6 +197,43 @@ fn a_begin_is_in_flight_alone() {
 }
 
 #[test]
+fn the_failure_of_a_blocking_begin_does_not_concern_other_threads() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut begin = Call::new(&Work::execute("BEGIN IMMEDIATE", Vec::new()), false);
+    client.machine.issue(&mut begin);
+    client.send(&mut begin);
+    assert_eq!(client.machine.transaction(), TransactionStatus::None);
+    let mut other = client.issue(INSERT);
+    assert!(client.waits(&mut other));
+    client.reply(&mut begin, Err(Error::write_lock_held()), State::None);
+    client.result(&mut begin).unwrap_err();
+    assert!(!client.send(&mut other).in_transaction);
+}
+
+#[test]
+fn the_end_of_a_dropped_query_does_not_count_as_seeing_a_loss() {
+    let ended = Delivery::of_reply(Ok(Reply::Done), Some(State::None), true);
+    for delivery in [ended, Delivery::Unsent] {
+        let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+        let mut end = Call::new(&Work::Interrupt, false);
+        client.machine.issue(&mut end);
+        client.send(&mut end);
+        client.machine.delivered(&mut end, OLD, delivery);
+        drop(client.result(&mut end));
+        let (_, dispatch) = client.start(INSERT);
+        assert!(dispatch.is_marked && dispatch.to == OLD);
+    }
+}
+
+#[test]
+fn a_call_that_is_rejected_behind_a_commit_says_nothing_about_it() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let _commit = client.start("COMMIT");
+    (client.run(INSERT, Err(Error::write_lock_held()), Open)).unwrap_err();
+    assert!(client.start(INSERT).1.may_commit);
+}
+
+#[test]
 fn an_interrupted_write_is_not_run_again() {
     for (sql, is_looked_up) in [(INSERT, true), ("DELETE FROM a; DELETE FROM b", false)] {
         let mut client = Client::new(AfterLoss::Autocommit, true);

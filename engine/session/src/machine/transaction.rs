@@ -37,7 +37,7 @@ impl AfterLoss {
 pub enum TransactionStatus {
     /// There is none.
     None,
-    /// A call that may begin one has not returned.
+    /// A pipelined call that may begin one has not returned.
     Beginning,
     /// It is open, or the caller has not seen its loss.
     Open,
@@ -67,6 +67,8 @@ pub(super) struct Traits {
     pub(super) is_read: bool,
     /// Whether it fetches or discards the remaining rows of a query.
     pub(super) continues_query: bool,
+    /// Whether it discards them. No caller sees the result of that.
+    pub(super) discards_query: bool,
 }
 
 impl Traits {
@@ -87,6 +89,7 @@ impl Traits {
             is_query,
             is_read: is_query && is_single_read(sql),
             continues_query: matches!(work, Work::Continue | Work::Interrupt),
+            discards_query: matches!(work, Work::Interrupt),
         }
     }
 }
@@ -176,11 +179,13 @@ impl View {
         }
     }
 
-    /// Takes the report that the transaction was open after this call.
-    pub(super) fn note_open(&mut self, number: u64) {
+    /// Takes the report that the transaction was open after this call. Unless it `has_run`, it may
+    /// have been rejected while an earlier call was still waiting.
+    pub(super) fn note_open(&mut self, number: u64, has_run: bool) {
         if let Self::Open(open) = self {
-            open.ended_by.take_if(|end| *end <= number);
-            open.released_by.take_if(|release| *release <= number);
+            let has_failed = |end: &mut u64| *end == number || has_run && *end < number;
+            open.ended_by.take_if(has_failed);
+            open.released_by.take_if(has_failed);
         }
     }
 

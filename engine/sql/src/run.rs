@@ -294,10 +294,7 @@ pub(super) fn begin_bound(
 
 /// Requests that only end statements are short, and stay on the event loop.
 fn may_leave(work: &Work) -> bool {
-    !matches!(
-        work,
-        Work::Abort | Work::Abandon(_) | Work::Finalize(_) | Work::Interrupt
-    )
+    !matches!(work, Work::Abort | Work::Finalize(_) | Work::Interrupt)
 }
 
 /// Runs a request. It pauses only if the session's watch has a pauser.

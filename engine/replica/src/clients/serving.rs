@@ -237,6 +237,7 @@ impl Clients {
         rejection: &Error,
     ) -> Vec<DatabaseId> {
         self.reject_held(context, rejection);
+        let cancelled = self.cancelled_runs();
         let mut requests = self.forget_long_runs();
         // SQLite commits a statement that is between two rows when its connection is closed. That
         // is too late for the batch, so only a rollback removes it.
@@ -250,7 +251,12 @@ impl Clients {
         requests.extend(withdraw_runs(context, |_| true));
         requests.extend(self.retries.withdraw(|_| true));
         for request in requests {
-            self.reject(context, request, rejection.clone());
+            let error = match cancelled.contains(&request) {
+                // After `rejection`, the next leader would run it.
+                true => Error::stopped_by_operator(),
+                false => rejection.clone(),
+            };
+            self.reject(context, request, error);
         }
         self.retries = Retries::default();
         locked

@@ -134,16 +134,20 @@ impl Clients {
     /// Stops the long runs of cancelled sessions. Each tick repeats this, because a run misses a
     /// stop that comes between two of its statements.
     pub(super) fn stop_cancelled_runs(&self, context: &mut Context) {
-        for (_, id) in self.queues.holders() {
-            let is_due =
-                |session: &Session| session.phase.is_cancelled() && session.long_run().is_some();
-            if self.sessions.get(&id).is_some_and(is_due) {
-                context.effects.push_back(Effect::StopRun {
-                    session: id,
-                    reason: StopReason::Operator,
-                });
-            }
+        for request in self.cancelled_runs() {
+            context.effects.push_back(Effect::StopRun {
+                session: request.session,
+                reason: StopReason::Operator,
+            });
         }
+    }
+
+    /// The long runs that an operator has cancelled, and that have not returned yet.
+    pub(super) fn cancelled_runs(&self) -> Vec<RequestId> {
+        let holders = self.queues.holders();
+        let cancelled = (holders.filter_map(|(_, id)| self.sessions.get(&id)))
+            .filter(|session| session.phase.is_cancelled());
+        (cancelled.filter_map(|session| Some(session.long_run()?.request))).collect()
     }
 
     /// The error for a request that was issued in a transaction, if that has been lost.
@@ -166,7 +170,8 @@ impl Clients {
         };
         let is_over = ended.is_some() && session.transaction.is_none();
         let is_established = ended.is_some_and(|ended| ended.is_established());
-        let (why, is_reported, is_shared) = match session.phase {
+        // `ends_waiting`: the session's waiting requests were issued in the lost transaction.
+        let (why, is_reported, ends_waiting) = match session.phase {
             // SQLite commits a statement outside a transaction that is ended between two rows.
             Phase::RollingBack(_) if has_written => (Error::OutcomeUnknown, false, false),
             Phase::RollingBack(cause @ Cause::BeginFailed) => {
@@ -194,7 +199,7 @@ impl Clients {
             let parked = self.queues.withdraw(request.session).into_iter();
             requests.extend(parked.map(|parked| parked.request));
         }
-        if is_shared && !mutation!(WaitingWriteOutlivesRollback) {
+        if ends_waiting && !mutation!(WaitingWriteOutlivesRollback) {
             requests.extend(session.take_awaited());
         }
         session.phase = Phase::Ended {

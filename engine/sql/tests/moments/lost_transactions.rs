@@ -86,6 +86,14 @@ fn a_cancellation_ends_a_write_that_is_about_to_wait_for_the_lock() {
 }
 
 #[test]
+fn a_cancelled_write_is_not_offered_to_the_next_leader() {
+    let (mut node, session, write) = writing_on_worker();
+    node.handle_inputs([Input::HolderCancelled { session }]);
+    node.handle_inputs([node.deposed()]);
+    assert_eq!(node.reply(write), Err(Error::stopped_by_operator()));
+}
+
+#[test]
 fn every_marked_request_is_rejected_until_the_next_transaction() {
     let (mut node, _) = TestNode::leading(|_| ());
     let session = node.open_handle(11);

@@ -77,6 +77,12 @@ impl Problem {
         Self::new("SQLITE_ABORT", message)
     }
 
+    pub(super) fn begin_failed() -> Self {
+        let message =
+            "the statement was not run, because its BEGIN has failed: retry the transaction";
+        Self::new("SQLITE_ABORT", message)
+    }
+
     pub(super) fn baton_reused() -> Self {
         Self::new(
             "BATON_REUSED",

@@ -63,6 +63,8 @@ pub(super) struct Execution<'a> {
     has_run: bool,
     /// False after a chain has failed. Otherwise each failure would prepare the next steps again.
     may_chain: bool,
+    /// Whether the statements that follow were sent for a transaction whose BEGIN has failed.
+    lacks_transaction: bool,
     pacer: Pacer,
     /// Whether no statement of the request follows the current one.
     is_last: bool,
@@ -85,6 +87,7 @@ impl<'a> Execution<'a> {
             stream,
             has_run: false,
             may_chain: true,
+            lacks_transaction: false,
             pacer: Pacer::new(),
             is_last: false,
             request_bytes,
@@ -307,9 +310,13 @@ impl<'a> Execution<'a> {
             self.may_chain = false;
             return Ok(vec![Err(exhausted.into())]);
         }
-        let is_long = chain.steps.len() > 1;
+        let (is_long, first) = (chain.steps.len() > 1, &chain.steps[0]);
+        let begins = first.begins();
+        self.lacks_transaction &=
+            !begins && !matches!(first.kind, StatementKind::Commit | StatementKind::Rollback);
         let outcomes = match &chain.steps[..] {
             [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
+            _ if self.lacks_transaction => vec![Err(Problem::begin_failed())],
             [_] if chain.locks_early && self.is_autocommit() => {
                 Box::pin(self.begin_with_lock(chain)).await?
             }
@@ -317,7 +324,8 @@ impl<'a> Execution<'a> {
         };
         if let Some(Err(problem)) = outcomes.last() {
             self.result_bytes += problem.message.len();
-            self.may_chain &= !is_long;
+            self.lacks_transaction |= begins && outcomes.len() == 1 && self.is_autocommit();
+            self.may_chain &= !is_long && !self.lacks_transaction;
         }
         Ok(outcomes)
     }

@@ -171,6 +171,23 @@ fn a_response_that_is_lost_between_two_nodes_leaves_no_lock_behind() {
 }
 
 #[test]
+fn the_statements_behind_a_failed_begin_do_not_autocommit() {
+    let (_directory, _nodes, address) = one_node();
+    let (null, insert) = (Value::Null, "INSERT INTO t VALUES (1)");
+    run(&address, &null, &["CREATE TABLE t (a)"]);
+    let requests = ["BEGIN SOON", insert, "COMMIT", insert, "BEGIN SOON", insert].map(execute);
+    let answer = post(&address, &null, &requests);
+    let (failed, skipped) = ("SQLITE_ERROR", "SQLITE_ABORT");
+    assert_eq!(
+        codes(&answer),
+        json!([failed, skipped, failed, null, failed, skipped])
+    );
+    // The client has now seen the errors.
+    run(&address, &answer.json()["baton"], &[insert]);
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[2]]));
+}
+
+#[test]
 fn a_transfer_for_priority_waits_for_a_transaction_that_has_only_begun() {
     let (_directory, mut nodes, first) = one_node();
     let open = run(&first, &Value::Null, &["CREATE TABLE t (a)", "BEGIN"]);

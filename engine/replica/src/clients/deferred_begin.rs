@@ -116,8 +116,12 @@ impl Clients {
     /// transactions that have only read.
     pub(super) fn expire_reservations(&mut self, context: &mut Context, admission: &Admission<'_>) {
         let now = context.now;
-        let predictor = &self.predictor;
+        let (predictor, sessions) = (&self.predictor, &self.sessions);
         let timed_out = self.queues.take_if(|parked| {
+            // The rollback of its transaction may be running, and will reject it.
+            if (sessions.get(&parked.request.session)).is_some_and(Session::is_running) {
+                return None;
+            }
             let limit_ticks = match predictor.writes(parked.opens_with?) {
                 Some(true) => parked.wait_ticks,
                 _ => BRIEF_WAIT_TICKS.min(parked.wait_ticks),

@@ -9,6 +9,7 @@ use super::oracle::Oracle;
 use super::random::Random;
 
 /// What a client wants to happen.
+#[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
 pub(crate) enum Wish {
     Ask(RequestId, Request),
     Close(SessionId),

@@ -228,11 +228,15 @@ impl Cluster {
         // All members must learn of the leader. A transfer may start an election meanwhile.
         for attempt in 1.. {
             assert!(attempt <= 10, "leadership keeps moving");
-            let leader = Some(self.lead("a leader that stays"));
+            let leader = self.lead("a leader that stays");
             let steps = u64::from(self.settings.election_ticks_max) * TICK;
             let has_stayed = (0..steps).all(|_| {
                 self.step();
-                self.leader() == leader
+                self.leader() == Some(leader)
+                    && !self.nodes[leader]
+                        .running()
+                        .replica()
+                        .is_transferring_leadership()
             });
             if has_stayed {
                 break;

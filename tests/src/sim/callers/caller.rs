@@ -104,7 +104,10 @@ impl Caller {
             let delivery = Delivery::of_reply(reply, Some(transaction), self.is_guarded);
             self.deliver(request, delivery, world);
         }
-        let is_silent = |future: &Future| matches!(future.state, State::InFlight { since, .. } if since + TIMEOUT_UNITS < world.now);
+        let is_silent = |future: &Future| match future.state {
+            State::InFlight { since, .. } => since + TIMEOUT_UNITS < world.now,
+            _ => false,
+        };
         if self.futures.values().any(is_silent) {
             self.break_link(world);
         }

@@ -54,7 +54,7 @@ impl Backend {
         }
     }
 
-    /// Makes statements fail after the loss of a transaction, up to its end. `is_lost`: from now on.
+    /// Makes statements fail from the loss of a transaction to its end. `is_lost`: from now on.
     pub(crate) fn fail_after_loss(&self, is_lost: bool) {
         match self {
             Self::Embedded(database, _) => database.session().fail_after_loss(is_lost),

@@ -17,6 +17,7 @@ mod failure;
 mod order;
 mod retry;
 mod settings;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -36,6 +37,7 @@ use self::order::{CallOrder, Follows};
 use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
 pub use self::settings::{RecordedSettings, only_disables_foreign_keys};
+use self::temporary::TemporaryNames;
 pub use self::transaction::{AfterLoss, TransactionStatus};
 use self::transaction::{Member, Transaction, View};
 
@@ -64,6 +66,7 @@ pub struct ClientMachine {
     view: View,
     after_loss: AfterLoss,
     settings: RecordedSettings,
+    temporary: TemporaryNames,
     /// The calls below this number are interrupted.
     interrupted_below: u64,
 }
@@ -231,7 +234,7 @@ impl ClientMachine {
             return self.run_aborted(call);
         }
         if call.number < self.interrupted_below {
-            call.interrupt()?;
+            call.prevent_rerun(Error::interrupted())?;
         }
         let pinned = member.map(|member| member.session);
         match (
@@ -345,14 +348,27 @@ impl ClientMachine {
         call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
         let sql = call.sql.clone();
+        if report.is_some() && call.traits.may_create {
+            self.temporary.note(to, &sql);
+        }
         let Some(conclusion) = call.settle(attempted) else {
-            return self
-                .order
-                .set_retrying(call.number, call.retry.is_in_doubt());
+            return self.prepare_retry(call, to);
         };
         if let Some((state, transaction)) = report {
             (conclusion.state, conclusion.transaction) = (state, Some(transaction));
             self.record_settings(&sql, conclusion, is_in_doubt);
+        }
+    }
+
+    /// The session `lost` has ended without a result for the call.
+    fn prepare_retry(&mut self, call: &mut Call, lost: Destination) {
+        let is_in_doubt = call.retry.is_in_doubt();
+        self.order.set_retrying(call.number, is_in_doubt);
+        if is_in_doubt
+            && let Some(error) = self.temporary.error_for(lost, &call.sql)
+            && let Err(error) = call.prevent_rerun(error)
+        {
+            call.conclude(Err(error));
         }
     }
 

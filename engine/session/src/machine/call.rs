@@ -166,7 +166,8 @@ pub struct Call {
     pub(super) must_pause: bool,
     pub(super) waits_since: Option<Instant>,
     has_failed_before: bool,
-    is_interrupted: bool,
+    /// Its result if no attempt has committed, once it may not run again.
+    instead_of_rerun: Option<Error>,
 }
 
 impl Call {
@@ -196,7 +197,7 @@ impl Call {
             must_pause: false,
             waits_since: None,
             has_failed_before: false,
-            is_interrupted: false,
+            instead_of_rerun: None,
         }
     }
 
@@ -263,13 +264,13 @@ impl Call {
         Some(Dispatch::outside_transaction(to, Some(query)))
     }
 
-    /// Applies an interrupt between two attempts. The call continues only to look up whether an
-    /// earlier attempt has committed. A lookup would complete a script that has committed a part.
-    pub(super) fn interrupt(&mut self) -> Result<()> {
+    /// Makes it fail between two attempts. It continues only to look up whether an earlier attempt
+    /// has committed. A lookup would complete a script that has committed a part.
+    pub(super) fn prevent_rerun(&mut self, error: Error) -> Result<()> {
         if !self.retry.is_in_doubt() || self.traits.is_script {
-            return Err(self.retry.unless_in_doubt(Error::interrupted()));
+            return Err(self.retry.unless_in_doubt(error));
         }
-        self.is_interrupted = true;
+        self.instead_of_rerun = Some(error);
         self.retry.only_look_up();
         Ok(())
     }
@@ -277,10 +278,10 @@ impl Call {
     /// The result as its caller gets it.
     pub(super) fn explain(&self, result: Result<Reply>) -> Result<Reply> {
         match result {
-            Ok(Reply::NotCommitted) if self.is_interrupted && self.member.is_none() => {
-                Err(Error::interrupted())
-            }
-            Ok(Reply::NotCommitted) => Err(Error::NotLeader { leader: None }),
+            Ok(Reply::NotCommitted) => Err(match &self.instead_of_rerun {
+                Some(error) if self.member.is_none() => error.clone(),
+                _ => Error::NotLeader { leader: None },
+            }),
             Ok(Reply::Expired) => Err(Error::OutcomeUnknown),
             // It has reached a new session after a leader change, which has no query.
             Err(error) if self.traits.continues_query && error.code() == ffi::SQLITE_MISUSE => {

@@ -255,6 +255,23 @@ fn an_interrupted_write_is_not_run_again() {
 }
 
 #[test]
+fn a_write_to_a_temporary_table_is_not_run_in_another_session() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    (client.run("CREATE TEMP TABLE T (a)", Ok(Reply::Done), State::None)).unwrap();
+    let [(mut call, _), (mut other, _)] = [INSERT, "DELETE FROM u"].map(|sql| client.start(sql));
+    client.lose_link(&mut call);
+    client.lose_link(&mut other);
+    for (call, attempt) in [(&mut call, "ResumeOnly"), (&mut other, "Retry")] {
+        let dispatch = client.send(call);
+        let tag = format!("{:?}", call.tag(&dispatch, None));
+        assert!(tag.contains(attempt), "{tag}");
+    }
+    client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
+    let error = client.result(&mut call).unwrap_err();
+    assert!(error.to_string().contains("temporary table t:"), "{error}");
+}
+
+#[test]
 fn the_pragmas_of_a_script_whose_reply_was_recorded_are_replayed() {
     let mut client = Client::new(AfterLoss::Autocommit, true);
     let (mut call, _) = client.start("PRAGMA recursive_triggers = ON; DELETE FROM t");

@@ -2,9 +2,10 @@
 
 use ringlite_replica::request::Work;
 use ringlite_syntax::statement_text::{
-    commits_open_transaction, controls_transaction, ends_transaction, is_script, is_single_read,
-    may_commit, may_leave_transaction_open,
+    commits_open_transaction, controls_transaction, ends_transaction, first_keyword, is_script,
+    is_single_read, may_commit, may_leave_transaction_open,
 };
+use ringlite_syntax::tokens::is_one_of;
 
 use super::call::Destination;
 
@@ -62,6 +63,8 @@ pub(super) struct Traits {
     pub(super) only_ends: bool,
     /// Whether it may commit a transaction that an earlier call has begun.
     pub(super) commits: bool,
+    /// Whether it may have a `CREATE` statement.
+    pub(super) may_create: bool,
     pub(super) is_script: bool,
     pub(super) is_query: bool,
     pub(super) is_read: bool,
@@ -85,6 +88,7 @@ impl Traits {
             ends,
             only_ends: ends && !is_script,
             commits: controls && commits_open_transaction(sql),
+            may_create: is_script || is_one_of(first_keyword(sql), &["CREATE"]),
             is_script,
             is_query,
             is_read: is_query && is_single_read(sql),

@@ -126,6 +126,14 @@ def test_an_application_that_expects_sqlite(cluster: Cluster, database: str) -> 
     engine.dispose()
 
 
+@pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
+def test_a_pragma_that_writes_is_rolled_back(engine: sa.Engine, level: str) -> None:
+    with engine.connect().execution_options(isolation_level=level) as connection:
+        connection.exec_driver_sql("PRAGMA user_version = 4")
+        connection.rollback()
+        assert connection.exec_driver_sql("PRAGMA user_version").scalar() == 0
+
+
 @pytest.mark.parametrize("statement", ["VACUUM", "BEGIN IMMEDIATE"])
 def test_reads_do_not_prevent_statements_that_need_no_transaction(
     engine: sa.Engine, statement: str

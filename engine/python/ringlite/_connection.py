@@ -298,7 +298,15 @@ class Connection:
         with self._turn():
             if self._trace:
                 self._trace.report(BEGIN)
-            self._idle_session().begin()
+            session = self._idle_session()
+            was_open = session.in_transaction()
+            try:
+                session.begin()
+            except BaseException:
+                # A signal's handler can raise after the BEGIN has succeeded.
+                if not was_open and session.in_transaction():
+                    session.rollback()
+                raise
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""

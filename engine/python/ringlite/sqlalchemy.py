@@ -33,6 +33,7 @@ _OPTION_TYPES: dict[str, Callable[[str], object]] = {
 
 _FIRST_KEYWORD = re.compile(r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(\w*)", re.DOTALL)
 _WRITE_KEYWORD = re.compile(r"\b(?:INSERT|REPLACE(?=\s+INTO)|UPDATE|DELETE)\b", re.IGNORECASE)
+_WRITE_PRAGMA = re.compile(r"\b(?:user_version|application_id)\W?\s*[=(]", re.IGNORECASE)
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
 _FAIL_IN_TRANSACTIONS = frozenset({"VACUUM", "BEGIN", "DETACH"})
 _OUTSIDE_TRANSACTIONS = _FAIL_IN_TRANSACTIONS | {"ATTACH", "COMMIT", "END", "ROLLBACK"}
@@ -197,6 +198,7 @@ def _begin_if_needed(connection: ringlite.Connection, statement: str, context: A
         return
     keyword = cast("re.Match[str]", _FIRST_KEYWORD.match(statement))[1].upper()
     is_read = keyword in _READS or (keyword == "WITH" and not _WRITE_KEYWORD.search(statement))
+    is_read = is_read and not (keyword == "PRAGMA" and _WRITE_PRAGMA.search(statement))
     is_read = is_read and not _requests_write_lock(context)
     if connection.in_transaction:
         # Applications written for sqlite3 do not expect that a read has begun a transaction.

@@ -62,6 +62,28 @@ def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert ids(db) == []
 
 
+def test_a_begin_that_raises_leaves_no_transaction(
+    db: ringlite.Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    session = db._session
+
+    class Interrupted:
+        """Raises as a signal's handler does when the BEGIN returns."""
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(session, name)
+
+        def begin(self) -> None:
+            session.begin()
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(db, "_session", Interrupted())
+    db.commit()
+    with pytest.raises(KeyboardInterrupt):
+        db.begin()
+    assert not db.in_transaction
+
+
 def test_a_new_connection_inherits_no_state(db: ringlite.Connection, url: str) -> None:
     db.close()
     changes = "PRAGMA foreign_keys = OFF", "CREATE TEMP TABLE t (id)", "INSERT INTO t VALUES (1, 1)"

@@ -24,7 +24,8 @@ pub struct BatchProgress {
 /// A [`BatchProgress`] to which a batch can return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchPosition {
-    answer_count: usize,
+    /// The number of texts that have run.
+    pub answer_count: usize,
     has_begun: bool,
     from: usize,
     parameters_used: usize,

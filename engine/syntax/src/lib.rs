@@ -5,6 +5,7 @@
 pub mod dump;
 pub mod dump_load;
 pub mod literal;
+pub mod nesting;
 pub mod normalise;
 pub mod rows;
 pub mod script;

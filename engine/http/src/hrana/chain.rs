@@ -9,13 +9,28 @@ use std::sync::Arc;
 use ringlite_api::StatementKind;
 use ringlite_replica::request::{Batch, BatchUse};
 use ringlite_session::BatchMemory;
-use ringlite_syntax::statement_text::first_keyword;
-use ringlite_syntax::tokens::is_one_of;
+use ringlite_syntax::statement_text::{first_keyword, statement_starts};
+use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::prepared::{Prepared, Scope};
 
 /// Bounds the work of building and answering one chain between two yields.
 const STEPS_MAX: usize = 1_024;
+
+/// Whether the first statement certainly writes. `None` if it begins or ends a transaction.
+fn writes(sql: &str) -> Option<bool> {
+    const WRITES: &[&str] = &[
+        "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "ALTER", "DROP",
+    ];
+    let keyword = first_keyword(sql);
+    let sets_header = || {
+        matches!(Vec::from_iter(tokens(sql).take(3))[..],
+            [_, name, "=" | "("] if is_one_of(name, &["user_version", "application_id"]))
+    };
+    let is_control = is_one_of(keyword, &["BEGIN", "COMMIT", "END", "ROLLBACK"]);
+    let is_pragma = is_one_of(keyword, &["PRAGMA"]);
+    (!is_control).then(|| is_one_of(keyword, WRITES) || is_pragma && sets_header())
+}
 
 /// At least one statement.
 pub(super) struct Chain {
@@ -87,15 +102,14 @@ impl Chain {
     /// Makes a plain BEGIN that runs alone take the write lock, if the `later` statements of its
     /// HTTP request may read and then write in its transaction. They could otherwise conflict.
     pub(super) fn look_ahead(&mut self, later: impl Iterator<Item = Arc<str>>) {
-        const WRITES: &[&str] = &[
-            "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "ALTER", "DROP",
-        ];
-        const CONTROLS: &[&str] = &["BEGIN", "COMMIT", "END", "ROLLBACK"];
         if matches!(&self.steps[..], [only] if only.is_plain_begin()) {
-            let later = later.take(STEPS_MAX);
-            let mut inner = later.take_while(|sql| !is_one_of(first_keyword(sql), CONTROLS));
-            let first_write = inner.position(|sql| is_one_of(first_keyword(&sql), WRITES));
-            self.locks_early = first_write > Some(0);
+            let of_text =
+                |sql: Arc<str>| Vec::from_iter(statement_starts(&sql).take(STEPS_MAX).map(writes));
+            let mut inner = later
+                .flat_map(of_text)
+                .take(STEPS_MAX)
+                .map_while(|writes| writes);
+            self.locks_early = inner.position(|writes| writes) > Some(0);
         }
     }
 

@@ -8,6 +8,7 @@ use ringlite_replica::request::{Batch, BatchUse, Executed, Nanoseconds, Statemen
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
 use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
+use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
 
@@ -63,8 +64,8 @@ pub(super) struct Execution<'a> {
     has_run: bool,
     /// False after a chain has failed. Otherwise each failure would prepare the next steps again.
     may_chain: bool,
-    /// Whether the statements that follow were sent for a transaction whose BEGIN has failed.
-    lacks_transaction: bool,
+    /// The transaction that the client expects, although its BEGIN has failed or was not reached.
+    missing: Nesting,
     pacer: Pacer,
     /// Whether no statement of the request follows the current one.
     is_last: bool,
@@ -87,7 +88,7 @@ impl<'a> Execution<'a> {
             stream,
             has_run: false,
             may_chain: true,
-            lacks_transaction: false,
+            missing: Nesting::default(),
             pacer: Pacer::new(),
             is_last: false,
             request_bytes,
@@ -123,7 +124,7 @@ impl<'a> Execution<'a> {
     async fn answer(&mut self, request: &Request, later: &[Request]) -> Attempted<Answer> {
         Ok(match request {
             Request::Execute(statement) => Answer::Execute(self.execute(statement, later).await?),
-            Request::Batch(steps) => Answer::Batch(self.batch(steps).await?),
+            Request::Batch(steps) => Answer::Batch(self.batch(steps, later).await?),
             Request::Sequence(statement) => match self.sql_of(statement) {
                 Ok(sql) => self.sequence(&sql).await?,
                 Err(problem) => Answer::Failed(problem),
@@ -177,26 +178,63 @@ impl<'a> Execution<'a> {
     }
 
     async fn execute(&mut self, statement: &Statement, later: &[Request]) -> Attempted<Outcome> {
-        let mut chain = match self.prepare(statement).await {
-            Ok(prepared) => Chain::of_one(prepared),
-            Err(problem) => return Ok(Err(problem)),
+        let outcome = match self.prepare(statement).await {
+            Ok(prepared) => {
+                let mut chain = Chain::of_one(prepared);
+                chain.look_ahead(self.texts_of(&[], later));
+                self.run(chain).await?.swap_remove(0)
+            }
+            Err(problem) => Err(problem),
         };
-        let later = later.iter().filter_map(|request| match request {
-            Request::Execute(statement) => Some(statement),
-            _ => None,
+        if outcome.is_err() {
+            self.note_not_run(statement);
+        }
+        Ok(outcome)
+    }
+
+    /// The SQL that these steps and requests may run.
+    fn texts_of(&self, steps: &[Step], requests: &[Request]) -> impl Iterator<Item = Arc<str>> {
+        let of_requests = requests.iter().flat_map(|request| {
+            let (own, steps) = match request {
+                Request::Execute(it) | Request::Sequence(it) => (self.sql_of(it).ok(), &[][..]),
+                Request::StoreSql(_, Sql(sql)) => (Some(Arc::clone(sql)), &[][..]),
+                Request::Batch(steps) => (None, &steps[..]),
+                _ => (None, &[][..]),
+            };
+            own.into_iter().chain(self.texts_of_steps(steps))
         });
-        chain.look_ahead(later.filter_map(|statement| self.sql_of(statement).ok()));
-        Ok(self.run(chain).await?.swap_remove(0))
+        self.texts_of_steps(steps).chain(of_requests)
+    }
+
+    fn texts_of_steps(&self, steps: &[Step]) -> impl Iterator<Item = Arc<str>> {
+        steps.iter().filter_map(|step| self.sql_of(&step.stmt).ok())
+    }
+
+    fn note_not_run(&mut self, statement: &Statement) {
+        if let Ok(sql) = self.sql_of(statement) {
+            self.note_text_not_run(&sql);
+        }
+    }
+
+    /// The rest of the request may rely on a transaction that this SQL should have begun.
+    fn note_text_not_run(&mut self, sql: &str) {
+        if self.is_autocommit() {
+            self.missing.follow(sql);
+        }
     }
 
     fn new_chain(&self, first: Prepared) -> Chain {
-        match self.may_chain && !self.stream.is_aborted {
+        match self.may_chain && !self.stream.is_aborted && !self.missing.is_open() {
             true => Chain::new(first, self.stream.in_transaction()),
             false => Chain::of_one(first),
         }
     }
 
-    async fn batch(&mut self, steps: &[Step]) -> Attempted<Vec<Option<Outcome>>> {
+    async fn batch(
+        &mut self,
+        steps: &[Step],
+        later: &[Request],
+    ) -> Attempted<Vec<Option<Outcome>>> {
         let mut outcomes = Vec::with_capacity(steps.len());
         let is_last_request = self.is_last;
         // Go's driver appends a step that rolls back after a failure.
@@ -208,12 +246,16 @@ impl<'a> Execution<'a> {
         while let Some(step) = steps.get(outcomes.len()) {
             self.pacer.yield_if_due().await;
             if !is_due(step, &outcomes, self.is_autocommit()) {
+                if self.missing.is_open() {
+                    self.note_not_run(&step.stmt);
+                }
                 outcomes.push(None);
                 continue;
             }
             let mut chain = match self.prepare(&step.stmt).await {
                 Ok(first) => self.new_chain(first),
                 Err(problem) => {
+                    self.note_not_run(&step.stmt);
                     outcomes.push(Some(Err(problem)));
                     continue;
                 }
@@ -227,10 +269,12 @@ impl<'a> Execution<'a> {
                 self.pacer.yield_if_due().await;
             }
             chain.decide_locking();
-            let later = steps[outcomes.len() + 1..].iter();
-            chain.look_ahead(later.filter_map(|step| self.sql_of(&step.stmt).ok()));
+            chain.look_ahead(self.texts_of(&steps[outcomes.len() + 1..], later));
             self.is_last = is_last_request && Some(outcomes.len() + chain.steps.len() - 1) == last;
             outcomes.extend(self.run(chain).await?.into_iter().map(Some));
+            if let Some(Some(Err(_))) = outcomes.last() {
+                self.note_not_run(&steps[outcomes.len() - 1].stmt);
+            }
         }
         Ok(outcomes)
     }
@@ -239,9 +283,13 @@ impl<'a> Execution<'a> {
     async fn sequence(&mut self, script: &Arc<str>) -> Attempted<Answer> {
         let (mut from, is_last_request) = (0, self.is_last);
         while let Some((first, end)) = next_part(script, from).await {
+            let rest = &script[from..];
             let mut chain = match first {
                 Ok(first) => self.new_chain(first),
-                Err(problem) => return Ok(Answer::Failed(problem)),
+                Err(problem) => {
+                    self.note_text_not_run(rest);
+                    return Ok(Answer::Failed(problem));
+                }
             };
             from = end;
             while chain.is_open()
@@ -252,6 +300,7 @@ impl<'a> Execution<'a> {
             }
             self.is_last = is_last_request && from == script.len();
             if let Some(Err(problem)) = self.run(chain).await?.pop() {
+                self.note_text_not_run(rest);
                 return Ok(Answer::Failed(problem));
             }
             self.pacer.yield_if_due().await;
@@ -311,12 +360,13 @@ impl<'a> Execution<'a> {
             return Ok(vec![Err(exhausted.into())]);
         }
         let (is_long, first) = (chain.steps.len() > 1, &chain.steps[0]);
-        let begins = first.begins();
-        self.lacks_transaction &=
-            !begins && !matches!(first.kind, StatementKind::Commit | StatementKind::Rollback);
+        if first.begins() {
+            self.missing = Nesting::default();
+        }
+        let ends = matches!(first.kind, StatementKind::Commit | StatementKind::Rollback);
         let outcomes = match &chain.steps[..] {
             [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
-            _ if self.lacks_transaction => vec![Err(Problem::begin_failed())],
+            _ if self.missing.is_open() && !ends => vec![Err(Problem::begin_failed())],
             [_] if chain.locks_early && self.is_autocommit() => {
                 Box::pin(self.begin_with_lock(chain)).await?
             }
@@ -324,8 +374,7 @@ impl<'a> Execution<'a> {
         };
         if let Some(Err(problem)) = outcomes.last() {
             self.result_bytes += problem.message.len();
-            self.lacks_transaction |= begins && outcomes.len() == 1 && self.is_autocommit();
-            self.may_chain &= !is_long && !self.lacks_transaction;
+            self.may_chain &= !is_long;
         }
         Ok(outcomes)
     }

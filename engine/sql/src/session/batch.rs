@@ -10,9 +10,8 @@ use ringlite_replica::{
     },
     rows::{PackedRows, Value},
 };
-use ringlite_syntax::statement_text::{
-    ends_transaction, may_leave_transaction_open, reads_journal_mode, statement_starts,
-};
+use ringlite_syntax::nesting::Nesting;
+use ringlite_syntax::statement_text::{reads_journal_mode, statement_starts};
 use rusqlite::ffi;
 
 use super::marks::{self, Marks};
@@ -28,26 +27,28 @@ const ROWS_BYTES_MAX: usize = 64 << 20;
 /// Memory for rows is reserved in steps of this size.
 const RESERVE_BYTES: usize = 4 << 10;
 
-/// Whether the caller expects a transaction to be open after these statements.
-fn is_open_after(sql: &str, was_open: bool) -> bool {
-    may_leave_transaction_open(sql) || was_open && !ends_transaction(sql)
-}
-
-/// Fails the statements of a transaction that is gone, up to its COMMIT or ROLLBACK. They would
-/// autocommit.
-fn reject_rest_of_transaction(batch: &mut Batch) {
-    for statement in batch
-        .statements
-        .clone()
-        .iter()
-        .skip(batch.progress.answers.len())
-    {
+/// After a failure that has left no transaction, fails the statements for which the caller expects
+/// one, up to its end. They would autocommit. `was_open`: there was one before the failed text.
+fn reject_rest_of_transaction(batch: &mut Batch, was_open: bool) {
+    let (statements, mut expected) = (batch.statements.clone(), Nesting::default());
+    let (done, rest) = statements.split_at(batch.progress.answers.len());
+    let mut from = done.len() - 1;
+    match &batch.progress.transaction_start {
+        Some(start) if was_open => from = start.answer_count,
+        None if was_open => expected.follow("BEGIN"),
+        _ => {}
+    }
+    for statement in &done[from..] {
+        expected.follow(&statement.sql);
+    }
+    for statement in rest {
+        if !expected.is_open() {
+            return;
+        }
         let mut answer = StatementResult::Failed(Error::rolled_back_earlier());
         count_failure(batch, &mut answer);
         batch.progress.answers.push((answer, 0));
-        if !is_open_after(&statement.sql, true) {
-            return;
-        }
+        expected.follow(&statement.sql);
     }
 }
 
@@ -151,8 +152,8 @@ impl SqlSession {
             if !has_memory || has_failed && batch.is_chain {
                 break;
             }
-            if has_failed && !self.in_transaction() && is_open_after(&statement.sql, was_open) {
-                reject_rest_of_transaction(batch);
+            if has_failed && !self.in_transaction() {
+                reject_rest_of_transaction(batch, was_open);
             }
             // A batch of short statements can be long too, so the run may pause between them.
             let has_more = batch.progress.answers.len() < statements.len();

@@ -130,8 +130,27 @@ fn a_success_does_not_report_a_later_rollback() {
 
 #[test]
 fn a_batch_runs_nothing_between_a_rollback_and_the_commit() {
+    assert_only_the_last_commits(["BEGIN", INSERT, ROLLS_BACK, INSERT, "COMMIT", INSERT]);
+    assert_only_the_last_commits([
+        "SAVEPOINT s",
+        INSERT,
+        ROLLS_BACK,
+        INSERT,
+        "RELEASE s",
+        INSERT,
+    ]);
+    assert_only_the_last_commits([
+        "BEGIN",
+        "SAVEPOINT s",
+        ROLLS_BACK,
+        "RELEASE s",
+        "END",
+        INSERT,
+    ]);
+}
+
+fn assert_only_the_last_commits(texts: [&str; 6]) {
     let (mut node, session) = TestNode::leading(|_| ());
-    let texts = ["BEGIN", INSERT, ROLLS_BACK, INSERT, "COMMIT", INSERT];
     let statements = texts.map(|sql| BatchStatement {
         sql: sql.into(),
         ..BatchStatement::default()

@@ -184,6 +184,15 @@ fn the_statements_behind_a_failed_begin_do_not_autocommit() {
     );
     // The client has now seen the errors.
     run(&address, &answer.json()["baton"], &[insert]);
+    let unreached = json!({"type": "sequence", "sql": "CREATE TABLE t (a); BEGIN"});
+    for begin in [
+        unreached,
+        execute("BEGIN; SELECT 1"),
+        execute("SAVEPOINT a-b"),
+    ] {
+        let answer = post(&address, &null, &[begin, execute(insert)]);
+        assert_eq!(codes(&answer)[1], skipped);
+    }
     assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[2]]));
 }
 

@@ -1,0 +1,78 @@
+//! The transaction and the savepoints that a caller expects, judging by the text that it has sent.
+
+use crate::statement_text::{controls_transaction, statement_starts};
+use crate::tokens::{is_one_of, tokens, unquoted};
+
+/// The length of `ROLLBACK TRANSACTION name TO SAVEPOINT name`.
+const TOKENS_MAX: usize = 6;
+
+/// What would be open if all of a caller's statements had succeeded.
+#[derive(Debug, Default)]
+pub struct Nesting {
+    has_begun: bool,
+    /// In lower case, from the outermost.
+    savepoints: Vec<String>,
+}
+
+impl Nesting {
+    /// Whether the caller expects its next statement to run in a transaction.
+    pub fn is_open(&self) -> bool {
+        self.has_begun || !self.savepoints.is_empty()
+    }
+
+    /// Follows these statements. A malformed one can begin a transaction, but cannot commit it.
+    pub fn follow(&mut self, sql: &str) {
+        for start in statement_starts(sql).filter(|start| controls_transaction(start)) {
+            let words = tokens(start).take_while(|token| *token != ";");
+            self.follow_one(&Vec::from_iter(words.take(TOKENS_MAX)));
+        }
+    }
+
+    fn follow_one(&mut self, words: &[&str]) {
+        let is = |word: &str, keyword| is_one_of(word, &[keyword]);
+        let name_of = |word: &str| unquoted(word).to_ascii_lowercase();
+        let place = |word: &str| self.savepoints.iter().rposition(|it| *it == name_of(word));
+        match *words {
+            [first, ..] if is(first, "BEGIN") => self.has_begun |= self.savepoints.is_empty(),
+            [first, .., name] if is(first, "SAVEPOINT") => self.savepoints.push(name_of(name)),
+            [first, .., name] if is(first, "RELEASE") => {
+                let kept = place(name).unwrap_or(usize::MAX);
+                self.savepoints.truncate(kept);
+            }
+            [.., name] if words.iter().any(|word| is(word, "TO")) => {
+                let kept = place(name).map_or(usize::MAX, |place| place + 1);
+                self.savepoints.truncate(kept);
+            }
+            [first] if is_one_of(first, &["SAVEPOINT", "RELEASE"]) => {}
+            [_, second, ..] if !is(second, "TRANSACTION") => {}
+            _ => *self = Self::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const STATEMENT: &str = "begin( immediate)?|(commit|END|rollback)( transaction| work)?|\
+        (savepoint|release|release savepoint|rollback to|rollback transaction to savepoint) \
+        (a|\"A\"|b)|select 'begin'";
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn it_is_open_when_sqlite_has_a_transaction(statements in vec(STATEMENT, 1..20)) {
+            let connection = rusqlite::Connection::open_in_memory().unwrap();
+            let mut nesting = Nesting::default();
+            for sql in statements {
+                drop(connection.execute_batch(&sql));
+                nesting.follow(&sql);
+                prop_assert_eq!(nesting.is_open(), !connection.is_autocommit(), "{}", sql);
+            }
+        }
+    }
+}

@@ -140,6 +140,12 @@ pub fn held_snapshot(connection: &Connection, schema: &str) -> Option<WalPositio
     with_handle(connection, schema, MainHandle::held_snapshot).flatten()
 }
 
+/// Makes the writes of a connection's open read transaction on one of its schemas fail with
+/// `SQLITE_BUSY_SNAPSHOT`, as if another connection had committed there.
+pub fn outdate_snapshot(connection: &Connection, schema: &str) {
+    with_handle(connection, schema, |handle| handle.is_outdated.set(true));
+}
+
 /// Whether a rollback or the removal of the database has invalidated one of a connection's schemas.
 /// The connection can then only be closed.
 pub fn is_ended(connection: &Connection, schema: &str) -> bool {

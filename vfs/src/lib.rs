@@ -127,8 +127,8 @@ pub use capture::Capture;
 pub use checkpoint::Backfill;
 pub use commit_note::CommitNote;
 pub use connection::{
-    accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
-    take_refusal, transaction_is_too_large,
+    accompany, held_snapshot, holds_write_lock, is_ended, outdate_snapshot, read_position,
+    schema_database, take_refusal, transaction_is_too_large,
 };
 pub use creation::{
     create_database_file, create_marked_database_file, first_page, validate_database_name,

@@ -33,6 +33,8 @@ pub(crate) struct MainHandle {
     shared: Cell<u8>,
     exclusive: Cell<u8>,
     snapshot: Cell<Option<WalPosition>>,
+    /// Whether the open read transaction must not become a write transaction.
+    pub(crate) is_outdated: Cell<bool>,
     /// Shared with the WAL handle of the same connection.
     pub(crate) activity: Rc<Activity>,
 }
@@ -48,6 +50,7 @@ impl MainHandle {
             shared: Cell::new(0),
             exclusive: Cell::new(0),
             snapshot: Cell::new(None),
+            is_outdated: Cell::new(false),
             activity: Rc::default(),
         }
     }
@@ -195,6 +198,7 @@ impl MainHandle {
                 // A read transaction begins. (A writer also takes a read slot, when its first frame
                 // makes it leave READ(0), but it must not wait while it holds WRITE.)
                 self.activity.begin();
+                self.is_outdated.set(false);
                 self.database.wait_while_parked();
                 let is_live = self.kind == ViewKind::Live;
                 if is_live && self.database.jointly_committed.load(Ordering::SeqCst) {
@@ -238,6 +242,7 @@ impl MainHandle {
                 // SQLite begins every write transaction from within a read transaction.
                 let purpose = match self.shared.get() >> READ_FIRST {
                     0 => WritePurpose::Header,
+                    _ if self.is_outdated.get() => return ffi::SQLITE_BUSY_SNAPSHOT,
                     _ => WritePurpose::Transaction,
                 };
                 let may_write = || {

@@ -162,6 +162,25 @@ pub(super) fn take_snapshots(connection: &SessionConnection) -> Result<bool, Err
     Ok(false)
 }
 
+/// SQLite rejects a write only if the snapshot of the written database is outdated. The write may
+/// depend on a read of any other, so one outdated snapshot makes all of them outdated. The run must
+/// have been granted the write locks. Writes to temporary tables are not affected.
+pub(super) fn share_conflicts(connection: &SessionConnection) {
+    if !connection.has_attached() || connection.has_write_lock() {
+        return;
+    }
+    let (sqlite, databases) = (connection.sqlite(), connection.databases());
+    let is_outdated = |at: &SessionDatabase| {
+        let held = ringlite_vfs::held_snapshot(sqlite, &at.schema.to_string_lossy());
+        held.is_some_and(|held| held < at.database.commit_point().position)
+    };
+    if databases.iter().any(is_outdated) {
+        for at in databases.iter() {
+            ringlite_vfs::outdate_snapshot(sqlite, &at.schema.to_string_lossy());
+        }
+    }
+}
+
 /// An expression or a BLOB could give an attached database a schema name that is not UTF-8. The
 /// session could not find it by that name, and would check neither its locks nor its permissions.
 fn require_plain_schema_name(attach: &str, parameters: &[Value]) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use super::marks::Marks;
 use super::{SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild};
 use crate::access::Access;
 use crate::authorizer;
-use crate::statement::{Special, Statement, Step};
+use crate::statement::{Control, Special, Statement, Step};
 use crate::subject::Subject;
 use crate::watch::RunLimits;
 
@@ -37,6 +37,7 @@ impl SqlSession {
             if statement.control().is_none() {
                 watch.note_change(statement.only_removes());
             }
+            attached::share_conflicts(&self.connection);
         }
         if statement.optimizes() && self.connection.has_attached() {
             return Err(Stop::Failed(optimizes_while_attached()));
@@ -96,7 +97,9 @@ impl SqlSession {
         }
         let connection = &self.connection;
         let binds_first = bind_before_snapshots(connection, statement, parameters)?;
-        let takes_snapshots = attached::take_snapshots(connection)?;
+        // A savepoint reads nothing, and its snapshots could only make a later write conflict.
+        let is_savepoint = matches!(statement.control(), Some(Control::Savepoint));
+        let takes_snapshots = !is_savepoint && attached::take_snapshots(connection)?;
         let was_open = connection.in_transaction();
         let context = rebuild::Context {
             connection,

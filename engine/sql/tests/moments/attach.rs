@@ -382,6 +382,30 @@ fn a_reply_waits_for_commits_seen_in_an_attached_database() {
 }
 
 #[test]
+fn a_write_conflicts_with_a_commit_in_another_database_of_its_transaction() {
+    let (mut node, reader) = leading(|_| ());
+    let writer = node.open(2);
+    done(&mut node, writer, "ATTACH 'b' AS other");
+    done(&mut node, reader, "CREATE TEMP TABLE notes (a)");
+    let insert = |schema| format!("INSERT INTO {schema}.t VALUES (NULL, 'x')");
+    for (source, target) in [("main", "other"), ("other", "main")] {
+        let count = format!("SELECT count(*) FROM {source}.t");
+        done(&mut node, reader, "BEGIN");
+        read(&mut node, reader, &count);
+        done(&mut node, writer, &insert(source));
+        done(&mut node, reader, "INSERT INTO notes VALUES (1)");
+        let conflict = error(&mut node, reader, &insert(target));
+        assert_eq!(conflict.code(), ffi::SQLITE_BUSY_SNAPSHOT);
+
+        // A commit before the first read is no conflict.
+        done(&mut node, reader, "ROLLBACK; BEGIN; SAVEPOINT s");
+        done(&mut node, writer, &insert(source));
+        read(&mut node, reader, &count);
+        done(&mut node, reader, &(insert(target) + "; COMMIT"));
+    }
+}
+
+#[test]
 fn a_transaction_takes_all_its_snapshots_at_one_moment() {
     let (mut node, reader) = leading(|_| ());
     let writer = node.open(2);

@@ -101,14 +101,18 @@ impl Retries {
         self.running.is_empty() && self.waiting.is_empty()
     }
 
-    /// Fences all attempts of a cancelled write, since its sender retries if the reply is lost. If
-    /// there are too many fences, that retry is not admitted either.
+    /// Fences all attempts of a cancelled write, since its sender retries if the reply is lost. So
+    /// are those of other senders that wait with the same idempotency key. If there are too many
+    /// fences, a retry is not admitted either.
     pub(super) fn cancel(&mut self, request: RequestId) {
-        if let Some(&Running { tag, .. }) = self.running.get(&request) {
-            self.fence(&WriteTag {
-                number: u32::MAX,
-                ..tag
-            });
+        let Some(&Running { tag, .. }) = self.running.get(&request) else {
+            return;
+        };
+        let waiting = self.waiting.iter().map(|attempt| attempt.tag);
+        let duplicates = Vec::from_iter(waiting.filter(|other| other.id() == tag.id()));
+        for tag in duplicates.into_iter().chain([tag]) {
+            let number = u32::MAX;
+            self.fence(&WriteTag { number, ..tag });
         }
     }
 

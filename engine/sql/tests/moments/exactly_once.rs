@@ -198,6 +198,20 @@ fn a_cancelled_write_does_not_run_again_if_its_reply_is_lost() {
 }
 
 #[test]
+fn a_duplicate_that_waits_for_a_cancelled_write_does_not_run() {
+    let mut scene = Scene::new();
+    let [mut first, mut second] = [(); 2].map(|()| scene.ids.begin_with_key([1; 16]));
+    scene.node.move_early();
+    let session = scene.send(&mut first, Attempt::First, ENDLESS).session;
+    scene.node.run_for_a_while();
+    let duplicate = scene.send(&mut second, Attempt::First, INSERT);
+    (scene.node).handle_inputs([Input::HolderCancelled { session }]);
+    scene.node.finish_workers();
+    assert_eq!(scene.reply(duplicate), Ok(Reply::Expired));
+    assert_eq!(scene.node.rows(), 0);
+}
+
+#[test]
 fn a_cancelled_write_is_not_sent_to_the_next_leader() {
     for (work, expected) in [
         (script(ENDLESS), Err(Error::stopped_by_operator())),

@@ -1,6 +1,6 @@
 //! The transaction and the savepoints that a caller expects, judging by the text that it has sent.
 
-use crate::statement_text::{controls_transaction, statement_starts};
+use crate::statement_text::{controls_transaction, starts_with_end, statement_starts};
 use crate::tokens::{is_one_of, tokens, unquoted};
 
 /// The length of `ROLLBACK TRANSACTION name TO SAVEPOINT name`.
@@ -15,6 +15,14 @@ pub struct Nesting {
 }
 
 impl Nesting {
+    /// A transaction that only a `COMMIT` or `ROLLBACK` ends.
+    pub fn begun() -> Self {
+        Self {
+            has_begun: true,
+            savepoints: Vec::new(),
+        }
+    }
+
     /// Whether the caller expects its next statement to run in a transaction.
     pub fn is_open(&self) -> bool {
         self.has_begun || !self.savepoints.is_empty()
@@ -24,7 +32,10 @@ impl Nesting {
     pub fn follow(&mut self, sql: &str) {
         for start in statement_starts(sql).filter(|start| controls_transaction(start)) {
             let words = tokens(start).take_while(|token| *token != ";");
-            self.follow_one(&Vec::from_iter(words.take(TOKENS_MAX)));
+            match starts_with_end(start) {
+                true => *self = Self::default(),
+                false => self.follow_one(&Vec::from_iter(words.take(TOKENS_MAX))),
+            }
         }
     }
 
@@ -43,9 +54,7 @@ impl Nesting {
                 let kept = place(name).map_or(usize::MAX, |place| place + 1);
                 self.savepoints.truncate(kept);
             }
-            [first] if is_one_of(first, &["SAVEPOINT", "RELEASE"]) => {}
-            [_, second, ..] if !is(second, "TRANSACTION") => {}
-            _ => *self = Self::default(),
+            _ => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 //! These functions run for every request. They scan no further than needed, and the text of a
 //! single statement is only searched for a semicolon.
 
+use crate::nesting::Nesting;
 use crate::script::State;
 use crate::tokens::{all_tokens, first_token, is_one_of, tokens, unquoted};
 
@@ -28,19 +29,9 @@ pub fn may_change_transaction(sql: &str) -> bool {
 
 /// Whether these statements may begin a transaction and leave it open.
 pub fn may_leave_transaction_open(sql: &str) -> bool {
-    // The transaction, and the savepoints. RELEASE can end several, so this is an upper bound.
-    let mut depth = 0_usize;
-    for start in statement_starts(sql) {
-        let keyword = first_keyword(start);
-        if is_one_of(keyword, &["BEGIN", "SAVEPOINT"]) {
-            depth += 1;
-        } else if is_one_of(keyword, &["RELEASE"]) {
-            depth = depth.saturating_sub(1);
-        } else if starts_with_end(start) {
-            depth = 0;
-        }
-    }
-    depth > 0
+    let mut nesting = Nesting::default();
+    nesting.follow(sql);
+    nesting.is_open()
 }
 
 /// Whether the first statement begins or ends a transaction or savepoint.
@@ -54,11 +45,16 @@ pub fn ends_transaction(sql: &str) -> bool {
     statement_starts(sql).any(starts_with_end)
 }
 
-fn starts_with_end(sql: &str) -> bool {
+/// A malformed statement such as `COMMIT WORK` ends nothing.
+pub(crate) fn starts_with_end(sql: &str) -> bool {
     let mut tokens = tokens(sql).take_while(|token| *token != ";");
-    let keyword = tokens.next().unwrap_or_default();
-    is_one_of(keyword, &["COMMIT", "END"])
-        || is_one_of(keyword, &["ROLLBACK"]) && !tokens.any(|token| is_one_of(token, &["TO"]))
+    is_one_of(
+        tokens.next().unwrap_or_default(),
+        &["COMMIT", "END", "ROLLBACK"],
+    ) && tokens
+        .next()
+        .is_none_or(|token| is_one_of(token, &["TRANSACTION"]))
+        && !tokens.any(|token| is_one_of(token, &["TO"]))
 }
 
 /// Whether the text has a `RETURNING` clause, so that a statement that returns rows may also write.
@@ -254,6 +250,7 @@ mod tests {
             ("BEGIN; SAVEPOINT a; ROLLBACK TO a; RELEASE a", true),
             ("SAVEPOINT a; DELETE FROM t; RELEASE a", false),
             ("BEGIN; ROLLBACK", false),
+            ("BEGIN; COMMIT WORK", true),
             ("SELECT 'BEGIN'", false),
         ] {
             assert_eq!(may_leave_transaction_open(sql), expected, "{sql}");

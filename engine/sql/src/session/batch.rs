@@ -35,7 +35,7 @@ fn reject_rest_of_transaction(batch: &mut Batch, was_open: bool) {
     let mut from = done.len() - 1;
     match &batch.progress.transaction_start {
         Some(start) if was_open => from = start.answer_count,
-        None if was_open => expected.follow("BEGIN"),
+        None if was_open => expected = Nesting::begun(),
         _ => {}
     }
     for statement in &done[from..] {

@@ -28,7 +28,9 @@ use ringlite_session::{
     Attempted, BatchLevel, Failure, ShardClient, WriteId, only_disables_foreign_keys,
 };
 use ringlite_sql::users::Permissions;
-use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
+use ringlite_syntax::statement_text::{
+    ends_transaction, first_keyword, is_script, is_single_select, may_commit,
+};
 use ringlite_syntax::tokens::is_one_of;
 
 use self::baton::{Baton, State};
@@ -155,7 +157,7 @@ async fn try_serve(
     Ok(response)
 }
 
-/// Whether a request only reads, begins a transaction, or runs one statement within one.
+/// Whether a request only reads, begins a transaction, or stays within one.
 fn commits_nothing(parsed: &Parsed) -> bool {
     let statements = parsed.requests.iter().flat_map(|request| match request {
         Request::Execute(statement) | Request::Sequence(statement) => vec![statement],
@@ -174,26 +176,22 @@ fn commits_nothing(parsed: &Parsed) -> bool {
     }
     stored.retain(|_, _| parsed.baton.is_none());
     let texts = statements.map(|at| at.sql.as_ref().or(stored.get(&at.sql_id).copied()));
-    let texts = texts.map(|sql| sql.map(|sql| &*sql.0));
+    let mut texts = texts.map(|sql| sql.map(|sql| &*sql.0));
+    let baton = parsed.baton.as_ref().and_then(|text| text.parse().ok());
+    let in_transaction = baton.is_some_and(|baton: Baton| baton.state == State::InTransaction);
     // Any number of steps can name one stored text, which is scanned only once.
-    let mut known = HashMap::new();
+    let (mut known, mut has_ended) = (HashMap::new(), !in_transaction);
     let mut is_harmless = |sql: &str| {
-        let scan = || is_single_select(sql) || begins(sql);
-        *known
-            .entry((sql.as_ptr().addr(), sql.len()))
-            .or_insert_with(scan)
+        let scan = || {
+            let only_reads = is_single_select(sql) || begins(sql);
+            let is_inner = !only_reads && !is_script(sql) && !may_commit(sql, true);
+            (only_reads, is_inner, is_inner && ends_transaction(sql))
+        };
+        let key = (sql.as_ptr().addr(), sql.len());
+        let (only_reads, is_inner, rolls_back) = *known.entry(key).or_insert_with(scan);
+        only_reads || is_inner && !std::mem::replace(&mut has_ended, rolls_back)
     };
-    let mut writes = texts.filter(|sql| !sql.is_some_and(&mut is_harmless));
-    let baton = parsed
-        .baton
-        .as_ref()
-        .and_then(|text| text.parse::<Baton>().ok());
-    let in_transaction = baton.is_some_and(|baton| baton.state == State::InTransaction);
-    match (writes.next(), writes.next()) {
-        (None, _) => true,
-        (Some(Some(sql)), None) => in_transaction && !is_script(sql) && !may_commit(sql, true),
-        _ => false,
-    }
+    texts.all(|sql| sql.is_some_and(&mut is_harmless))
 }
 
 /// The statements of a request that any leader runs with its write id.

@@ -60,7 +60,7 @@ impl Chain {
         Self {
             is_open: match in_transaction {
                 true => is_inner(&first),
-                false => first.begins(),
+                false => first.begins() || first.is_savepoint(),
             },
             ..Self::of_one(first)
         }

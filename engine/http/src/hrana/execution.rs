@@ -363,10 +363,9 @@ impl<'a> Execution<'a> {
         if first.begins() {
             self.missing = Nesting::default();
         }
-        let ends = matches!(first.kind, StatementKind::Commit | StatementKind::Rollback);
         let outcomes = match &chain.steps[..] {
             [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
-            _ if self.missing.is_open() && !ends => vec![Err(Problem::begin_failed())],
+            _ if self.missing.is_open() && !first.ends() => vec![Err(Problem::begin_failed())],
             [_] if chain.locks_early && self.is_autocommit() => {
                 Box::pin(self.begin_with_lock(chain)).await?
             }
@@ -393,10 +392,9 @@ impl<'a> Execution<'a> {
     /// Only a rollback succeeds after an error has ended the transaction. The client may already
     /// have sent more of it, which must not autocommit.
     fn run_aborted(&mut self, prepared: &Prepared) -> Outcome {
-        use StatementKind::{Commit, Rollback};
-        self.stream.is_aborted = !matches!(prepared.kind, Commit | Rollback);
+        self.stream.is_aborted = !prepared.ends();
         match prepared.kind {
-            Rollback => prepared.outcome(done(), |_| {}),
+            StatementKind::Rollback if prepared.ends() => prepared.outcome(done(), |_| {}),
             _ => Err(Problem::transaction_aborted()),
         }
     }
@@ -449,7 +447,7 @@ impl<'a> Execution<'a> {
         self.stream.is_aborted = has_failed
             && (was_open || only_begins || results.len() > 1)
             && is_open == Some(false)
-            && chain.steps[results.len() - 1].kind != StatementKind::Commit;
+            && !chain.steps[results.len() - 1].commits();
         match memory.bytes() {
             bytes @ ..=SHARED_RESULT_BYTES_MAX => self.result_bytes += bytes,
             bytes => {

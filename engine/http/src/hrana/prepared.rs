@@ -10,7 +10,7 @@ use ringlite_replica::rows::{PackedRows, Value};
 use ringlite_runtime::executor;
 use ringlite_session::BatchMemory;
 use ringlite_sql::memory::Reservation;
-use ringlite_syntax::statement_text::{first_keyword, is_script};
+use ringlite_syntax::statement_text::{ends_transaction, first_keyword, is_script};
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::errors::Problem;
@@ -114,6 +114,21 @@ impl Prepared {
 
     pub(super) fn begins(&self) -> bool {
         self.scope == Scope::Begin || self.begins_read_only
+    }
+
+    /// Whether it is a valid `COMMIT`, or `ROLLBACK` of the whole transaction.
+    pub(super) fn ends(&self) -> bool {
+        matches!(self.kind, StatementKind::Commit | StatementKind::Rollback)
+            && ends_transaction(&self.statements[0].sql)
+    }
+
+    pub(super) fn commits(&self) -> bool {
+        self.kind == StatementKind::Commit && self.ends()
+    }
+
+    pub(super) fn is_savepoint(&self) -> bool {
+        self.scope == Scope::Other
+            && is_one_of(first_keyword(&self.statements[0].sql), &["SAVEPOINT"])
     }
 
     /// Whether it is `BEGIN IMMEDIATE` or `BEGIN EXCLUSIVE`.

@@ -141,7 +141,10 @@ fn a_response_that_is_lost_between_two_nodes_leaves_no_lock_behind() {
     );
     assert_rejected(&lose(&null, &[begin, insert]), 409, "OUTCOME_UNKNOWN");
     let open = run(follower, &null, &[begin]);
-    assert_rejected(&lose(&open, &[insert, insert]), 409, "OUTCOME_UNKNOWN");
+    assert_rejected(&lose(&open, &[insert, insert]), 400, "STREAM_EXPIRED");
+    let open = run(follower, &null, &[begin]);
+    let autocommits = ["ROLLBACK", "DELETE FROM t WHERE 0"];
+    assert_rejected(&lose(&open, &autocommits), 409, "OUTCOME_UNKNOWN");
     assert_rejected(
         &post(follower, &open, &[execute("ROLLBACK")]),
         400,
@@ -223,10 +226,12 @@ fn nothing_autocommits_after_an_error_has_rolled_the_transaction_back() {
     );
     let rest = [
         "INSERT OR ROLLBACK INTO t VALUES (1), (1)",
+        "COMMIT WORK",
+        "ROLLBACK WORK",
         "INSERT INTO t VALUES (2)",
     ];
     let aborted = post(&address, &open, &rest.map(execute)).json();
-    assert_eq!(aborted["results"][1]["error"]["code"], "SQLITE_ABORT");
+    assert_eq!(aborted["results"][3]["error"]["code"], "SQLITE_ABORT");
     let idle = run(&address, &aborted["baton"], &["ROLLBACK"]);
     let last = [
         execute("INSERT INTO t VALUES (3)"),

@@ -264,9 +264,12 @@ fn a_transaction_whose_request_shows_a_write_takes_the_lock_before_it_reads() {
         INSERT,
         "COMMIT",
     ];
+    let in_savepoint = ["SAVEPOINT s", statements[1], INSERT, "RELEASE s"];
     for requests in [
         statements.map(execute).to_vec(),
         vec![batch(&texts(&statements))],
+        vec![batch(&texts(&in_savepoint))],
+        vec![json!({"type": "sequence", "sql": in_savepoint.join(";")})],
     ] {
         let holder = run(address, &null, &[execute("BEGIN"), execute(INSERT)]);
         // A reader does not wait.
@@ -282,7 +285,7 @@ fn a_transaction_whose_request_shows_a_write_takes_the_lock_before_it_reads() {
             run(address, &holder, &[execute("COMMIT")]);
         });
     }
-    assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[4]]));
+    assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[8]]));
 }
 
 #[test]

@@ -47,6 +47,7 @@ mod memory_setting;
 mod packages;
 mod peers;
 mod permissions;
+mod pipelined_requests;
 mod power_loss;
 mod pragmas;
 mod preferred_leader;

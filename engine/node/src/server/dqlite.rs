@@ -6,6 +6,7 @@ mod databases;
 mod forwarding;
 mod inbox;
 mod members;
+mod pipelining;
 mod pools;
 mod proxy;
 mod shard_routing;
@@ -19,6 +20,7 @@ use compatibility::{code_after_rows, is_commit, plain_name, with_busy_text};
 use forwarding::Forwarding;
 use futures_lite::{AsyncReadExt as _, future};
 use inbox::Inbox;
+use pipelining::Pipeline;
 use pools::PoolState;
 pub(super) use pools::Pools;
 use ringlite_raft::LogIndex;
@@ -86,6 +88,7 @@ struct ClientConnection {
     place: Place,
     caller: Caller,
     pool: PoolState,
+    pipeline: Pipeline,
     /// Set if its session is on another node.
     forwarding: Option<Forwarding>,
 }
@@ -142,6 +145,7 @@ pub(super) async fn serve(
         trailer: None,
         dialect: Dialect::Dqlite,
         pool: PoolState::default(),
+        pipeline: Pipeline::default(),
         forwarding: None,
         place,
     };
@@ -270,6 +274,9 @@ impl ClientConnection {
                 .await?;
         if let Some(trailer) = self.trailer.take() {
             trailer.append_to(&mut encoded.bytes);
+        }
+        if self.pipeline.has_lost_transaction() && !self.incoming.has_input(&self.stream).await {
+            self.pipeline.forget_loss();
         }
         let buffer = self.stream.send(encoded.bytes).await?;
         self.outgoing = large_messages::recycle(buffer).await;
@@ -434,11 +441,25 @@ impl ClientConnection {
     /// Submits a request, and waits for its reply. During a slow one, the client may interrupt it
     /// or disconnect.
     async fn submit_and_wait(&mut self, request: ShardRequest) -> std::io::Result<ClientReply> {
-        if self.forwarding.is_some()
-            && matches!(request, ShardRequest::Open { .. } | ShardRequest::Sql(_))
-        {
-            return Box::pin(self.forward(request)).await;
+        let issued = self.pipeline.issue(&request);
+        if let Some(error) = issued.as_ref().and_then(|it| self.pipeline.rejection(it)) {
+            self.pool.tag = None;
+            return Ok(ClientReply::rejected(error));
         }
+        let is_forwarded = self.forwarding.is_some()
+            && matches!(request, ShardRequest::Open { .. } | ShardRequest::Sql(_));
+        let outcome = match is_forwarded {
+            true => Box::pin(self.forward(request)).await?,
+            false => self.submit_here(request).await?,
+        };
+        self.reported_transaction = self.reported_transaction.map(|_| outcome.transaction);
+        if let Some(issued) = issued {
+            (self.pipeline).replied(issued, &outcome.reply, outcome.transaction);
+        }
+        Ok(outcome)
+    }
+
+    async fn submit_here(&mut self, request: ShardRequest) -> std::io::Result<ClientReply> {
         let request = match (request, self.pool.tag.take()) {
             (ShardRequest::Sql(work @ (Work::Execute(_) | Work::Query { .. })), Some(tag)) => {
                 ShardRequest::Write { work, tag }
@@ -451,7 +472,6 @@ impl ClientConnection {
         let outcome = self.wait_for_reply(&pending).await?;
         self.note_opened(&outcome.reply);
         self.log_denial(&outcome.reply);
-        self.reported_transaction = self.reported_transaction.map(|_| pending.transaction());
         if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
             self.trailer = Some(Trailer {
                 position,
@@ -462,14 +482,17 @@ impl ClientConnection {
     }
 
     async fn wait_for_reply(&mut self, pending: &Pending) -> std::io::Result<ClientReply> {
-        if let Some(reply) = pending.reply_unless_slow().await {
-            return Ok(ClientReply::of(reply));
-        }
-        let (shard, session) = (Rc::clone(&self.shard), self.session);
-        let interrupt = || shard.push(Input::Interrupted { session });
-        let (reply, is_interrupted) = self.interruptible(pending.reply(), interrupt).await?;
+        let (reply, is_interrupted) = match pending.reply_unless_slow().await {
+            Some(reply) => (reply, false),
+            None => {
+                let (shard, session) = (Rc::clone(&self.shard), self.session);
+                let interrupt = || shard.push(Input::Interrupted { session });
+                self.interruptible(pending.reply(), interrupt).await?
+            }
+        };
         Ok(ClientReply {
             reply,
+            transaction: pending.transaction(),
             is_interrupted,
         })
     }
@@ -541,6 +564,7 @@ impl ClientConnection {
             let ClientReply {
                 reply,
                 mut is_interrupted,
+                ..
             } = self.submit_and_wait(ShardRequest::Sql(work)).await?;
             let more = matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete);
             let is_stopped = is_interrupted && matches!(&reply, Err(error) if error.is_interrupt());
@@ -588,16 +612,19 @@ impl ClientConnection {
 /// The reply to a client's request.
 struct ClientReply {
     reply: Result<Reply, Error>,
+    /// The state of the session after it.
+    transaction: TransactionState,
     /// Whether the client has sent an INTERRUPT meanwhile.
     is_interrupted: bool,
 }
 
 impl ClientReply {
-    fn of(reply: Result<Reply, Error>) -> Self {
-        let is_interrupted = false;
+    /// For a request that has not reached a session with a transaction.
+    fn rejected(error: Error) -> Self {
         Self {
-            reply,
-            is_interrupted,
+            reply: Err(error),
+            transaction: TransactionState::None,
+            is_interrupted: false,
         }
     }
 }

@@ -30,7 +30,13 @@ impl ClientConnection {
             (Some(Forwarding::Open(session)), Request::Sql(work)) => {
                 (Arc::clone(session), Some(work))
             }
-            _ => return Ok(ClientReply::of(Err(Error::AlreadyOpen))),
+            (forwarding, _) => {
+                let mut rejected = ClientReply::rejected(Error::AlreadyOpen);
+                if let Some(Forwarding::Open(session)) = forwarding {
+                    rejected.transaction = session.transaction();
+                }
+                return Ok(rejected);
+            }
         };
         let options = RunOptions {
             patience: Patience::Unrepeatable,
@@ -55,9 +61,11 @@ impl ClientConnection {
         self.log_denial(&reply);
         self.note_forwarded(&session, &reply);
         self.is_open = !has_ended;
+        let transaction = session.transaction();
         self.forwarding = self.is_open.then_some(Forwarding::Open(session));
         Ok(ClientReply {
             reply,
+            transaction,
             is_interrupted,
         })
     }
@@ -79,7 +87,6 @@ impl ClientConnection {
 
     /// Prepares what the response reports about the session.
     fn note_forwarded(&mut self, session: &LinkSession, reply: &ringlite_replica::Result<Reply>) {
-        self.reported_transaction = self.reported_transaction.map(|_| session.transaction());
         let has_trailer = self.sends_trailers && !matches!(reply, Ok(Reply::Opened));
         if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
             let has_state = session.has_state();

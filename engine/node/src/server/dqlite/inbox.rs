@@ -186,6 +186,14 @@ impl Inbox {
         ))
     }
 
+    /// Whether any part of another request has arrived. The next read reports an error.
+    pub(super) async fn has_input(&mut self, stream: &Stream) -> bool {
+        if self.rest().is_empty() {
+            drop(future::poll_once(self.read_some(stream)).await);
+        }
+        !self.rest().is_empty()
+    }
+
     /// Whether an INTERRUPT has arrived. That is removed; any other request stays.
     pub(super) async fn is_interrupted(&mut self, stream: &Stream) -> Result<bool> {
         while self.first_request().is_none()

@@ -18,6 +18,7 @@ use ringlite_replica::{
 use super::authentication::Caller;
 use super::forwarding::Forwarding;
 use super::inbox::Inbox;
+use super::pipelining::Pipeline;
 use super::{ClientConnection, REQUEST_TIME_PER_MIB, reject, reject_within};
 use crate::server::Gateway;
 use crate::server::admission::Place;
@@ -59,6 +60,7 @@ pub(crate) struct MovedClient {
     restores: Option<HomeSession>,
     place: Place,
     caller: Caller,
+    pipeline: Pipeline,
     forwarding: Option<Forwarding>,
 }
 
@@ -98,6 +100,7 @@ pub(crate) async fn resume(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std
         place: moved.place,
         caller: moved.caller,
         pool: Default::default(),
+        pipeline: moved.pipeline,
         forwarding: moved.forwarding,
     };
     connection.serve_here(Some(moved.request)).await
@@ -193,6 +196,7 @@ impl ClientConnection {
             restores: self.restores,
             place: self.place,
             caller: self.caller,
+            pipeline: self.pipeline,
             forwarding: self.forwarding,
         }));
         let sent = self.gateway.handoff.send(shard, moved);

@@ -1,0 +1,98 @@
+//! Protects a client that sends requests without waiting for their responses.
+//!
+//! dqlite's protocol cannot mark a request as part of a transaction, and the leader reports a loss
+//! only once. The requests that arrive before that report is sent were issued in the transaction,
+//! and must not autocommit.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ringlite_replica::request::{Reply, Request, Source, StatementId, TransactionState, Work};
+use ringlite_replica::{Error, Result};
+use ringlite_syntax::nesting::Nesting;
+use ringlite_syntax::statement_text::controls_transaction;
+
+/// The transaction of a connection, as its client has seen it.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// Whether the last response has left a transaction open.
+    is_open: bool,
+    /// The transaction that the next request expects, although it has failed.
+    lost: Nesting,
+    /// The prepared statements that begin or end a transaction or savepoint.
+    controls: HashMap<StatementId, Arc<str>>,
+}
+
+/// A request whose response can report the loss of a transaction.
+pub(super) enum Issued {
+    /// It runs this text, or a prepared statement that does not control a transaction.
+    Run(Option<Arc<str>>),
+    Prepare(Arc<str>),
+    NextRows,
+}
+
+impl Pipeline {
+    /// Takes note of a request that is about to be submitted.
+    pub(super) fn issue(&mut self, request: &Request) -> Option<Issued> {
+        let Request::Sql(work) = request else {
+            return None;
+        };
+        Some(match work {
+            Work::Execute(source) | Work::Query { source, .. } => Issued::Run(match source {
+                Source::Text { sql, .. } => Some(Arc::clone(sql)),
+                Source::Prepared { statement, .. } => self.controls.get(statement).cloned(),
+            }),
+            Work::Prepare { sql, .. } => Issued::Prepare(Arc::clone(sql)),
+            Work::Continue => Issued::NextRows,
+            Work::Finalize(statement) => return self.controls.remove(statement).and(None),
+            _ => return None,
+        })
+    }
+
+    /// The error that a request gets instead of running.
+    pub(super) fn rejection(&mut self, issued: &Issued) -> Option<Error> {
+        let (Issued::Run(sql), true) = (issued, self.lost.is_open()) else {
+            return None;
+        };
+        self.lost.follow(sql.as_deref().unwrap_or_default());
+        Some(Error::rolled_back_earlier())
+    }
+
+    /// Takes the reply to a request, and the session's state after it.
+    pub(super) fn replied(
+        &mut self,
+        issued: Issued,
+        reply: &Result<Reply>,
+        state: TransactionState,
+    ) {
+        let was_open = std::mem::replace(&mut self.is_open, state != TransactionState::None);
+        if reply.is_err() && was_open && !self.is_open {
+            self.lost = Nesting::begun();
+        }
+        match (issued, reply) {
+            (Issued::Run(Some(sql)), Err(_)) if !self.is_open => self.lost.follow(&sql),
+            (
+                Issued::Prepare(sql),
+                Ok(Reply::Prepared {
+                    statement, tail, ..
+                }),
+            ) => {
+                match sql.get(..*tail).filter(|first| controls_transaction(first)) {
+                    Some(first) => self.controls.insert(*statement, first.into()),
+                    None => self.controls.remove(statement),
+                };
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the next statement fails, unless the client has waited for the current response.
+    pub(super) fn has_lost_transaction(&self) -> bool {
+        self.lost.is_open()
+    }
+
+    /// The client sends its next request only after it has seen the failure.
+    pub(super) fn forget_loss(&mut self) {
+        self.lost = Nesting::default();
+    }
+}

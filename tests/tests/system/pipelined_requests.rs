@@ -1,0 +1,81 @@
+//! A client of dqlite's protocol that sends a transaction without waiting for the responses.
+
+use ringlite::wire::{Request, Response};
+use ringlite::{Client, Value};
+use ringlite_tests::nodes::Nodes;
+use ringlite_tests::raw::{Answer, RawConnection};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const INSERT: &str = "INSERT INTO t VALUES (NULL)";
+const ROLLS_BACK: &str = "INSERT OR ROLLBACK INTO t VALUES (1), (1)";
+const ABORTED: u64 = 516;
+
+fn text(sql: &str) -> Request {
+    Request::ExecuteSql {
+        database: 0,
+        sql: sql.to_owned(),
+        parameters: Vec::new(),
+    }
+}
+
+fn prepared(connection: &mut RawConnection, sql: &str) -> Request {
+    let prepare = Request::Prepare {
+        database: 0,
+        sql: sql.to_owned(),
+        with_tail: false,
+    };
+    match connection.ask(&prepare) {
+        Answer::Response(Response::Statement { id: statement, .. }) => Request::Execute {
+            database: 0,
+            statement,
+            parameters: Vec::new(),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Sends the requests in one packet. Returns the code of each response, which is 0 for success.
+fn pipeline(connection: &mut RawConnection, requests: &[Request]) -> Vec<u64> {
+    let mut bytes = Vec::new();
+    for request in requests {
+        request.encode(&mut bytes).unwrap();
+    }
+    connection.send(&bytes);
+    let code = |_| match connection.hear() {
+        Answer::Response(Response::Failure { code, .. }) => code,
+        Answer::Response(_) => 0,
+        other => panic!("{other:?}"),
+    };
+    requests.iter().map(code).collect()
+}
+
+#[test]
+fn the_rest_of_a_failed_transaction_does_not_autocommit() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--busy-timeout", "100ms"]);
+    let address = &nodes.addresses()[0];
+    let mut holder = Client::connect_to(address).unwrap();
+    holder.open("app").unwrap();
+    holder.execute("CREATE TABLE t (a UNIQUE)", &[]).unwrap();
+    let mut connection = RawConnection::with_database(address, "app");
+    for is_prepared in [false, true] {
+        let mut run = |statements: &[&str]| {
+            let request = |sql: &&str| match is_prepared {
+                true => prepared(&mut connection, sql),
+                false => text(sql),
+            };
+            let requests = Vec::from_iter(statements.iter().map(request));
+            pipeline(&mut connection, &requests)
+        };
+        let codes = run(&["BEGIN", INSERT, ROLLS_BACK, INSERT, "COMMIT", INSERT]);
+        assert_eq!(codes, [0, 0, 2067, ABORTED, ABORTED, 0]);
+
+        holder.execute("BEGIN IMMEDIATE", &[]).unwrap();
+        assert_eq!(run(&["BEGIN IMMEDIATE", INSERT]), [5, ABORTED]);
+        holder.execute("ROLLBACK", &[]).unwrap();
+        // The client has seen the error.
+        assert_eq!(run(&[INSERT]), [0]);
+    }
+    let count = holder.query("SELECT count(*) FROM t", &[]).unwrap();
+    assert_eq!(count.rows, [[Value::Integer(4)]]);
+}

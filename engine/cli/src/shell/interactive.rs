@@ -2,13 +2,15 @@
 
 use std::{
     fs,
+    io::stdin,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
 use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
-use ringlite_syntax::script::Script;
+use ringlite_syntax::{nesting::Nesting, script::Script};
+use rustix::termios::{QueueSelector, tcflush};
 use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
 
 use super::{
@@ -96,12 +98,34 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
         } else {
             let _ = editor.add_history_entry(std::mem::take(&mut entry));
         }
-        for statement in statements {
-            if !run_statement(shell, &statement) {
-                // What follows on the line was meant for when this one had worked.
-                break;
+        run_line(shell, &statements);
+    }
+}
+
+/// Runs statements until one fails. Those after it rely on its success.
+fn run_line(shell: &mut Shell, statements: &[String]) {
+    for (number, statement) in statements.iter().enumerate() {
+        let mut expected = match shell.session.in_transaction() {
+            true => Nesting::begun(),
+            false => Nesting::default(),
+        };
+        if !run_statement(shell, statement) {
+            (statements[number..].iter()).for_each(|skipped| expected.follow(skipped));
+            if expected.is_open() && !shell.session.in_transaction() {
+                discard_typed_ahead();
             }
+            return;
         }
+    }
+}
+
+/// Lines that were typed or pasted before the user saw the transaction fail would autocommit.
+fn discard_typed_ahead() {
+    let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
+    if tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input {
+        report(format_args!(
+            "no transaction is open, so the lines that were entered meanwhile have not run"
+        ));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Commands that new users try first.
 
+use ringlite_tests::nodes::wait_until;
+
 use super::terminal::Terminal;
 use super::{Desk, assert_told};
 
@@ -22,6 +24,27 @@ fn a_new_database_is_reported_once() {
         let finished = desk.run(line);
         assert_eq!((finished.code, finished.stderr.as_str()), (Some(0), note));
     }
+}
+
+#[test]
+fn a_line_that_is_typed_before_its_transaction_fails_does_not_autocommit() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let mut shell = Terminal::start(desk.command("exec $R shell $A"));
+    shell.enter("BEGIN IMMEDIATE;");
+    let endless = "WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n";
+    shell.press(&format!("INSERT INTO t {endless};\r"));
+    wait_until("the statement", || {
+        let work = desk.node.client().unwrap().status().unwrap()["long_work"].take();
+        work.get(0).map(drop).ok_or_else(|| work.to_string())
+    });
+    // The terminal echoes the second line once it has taken the first.
+    shell.press("INSERT INTO t VALUES (1);\r-- next");
+    shell.wait_for(|line| line == "-- next");
+    desk.run("$R cluster cancel $A main.db").succeeded();
+    shell.wait_for(|line| line.starts_with("main.db>"));
+    assert!(shell.text().contains("have not run"), "{}", shell.text());
+    assert!(shell.enter("SELECT * FROM t;").contains("0 rows"));
 }
 
 #[test]

@@ -115,6 +115,10 @@ impl WatchedDatabase {
             Err(error) if error.is_retryable() || is_missing(&error) && !has_applied => {
                 self.pending(applied)
             }
+            // Only a node that keeps up can tell that the database does not exist.
+            Err(error) if is_missing(&error) && shard.readers.lags() => {
+                Err(shard.leadership().not_leader())
+            }
             Err(error) => Err(error),
         }
     }
@@ -168,6 +172,9 @@ impl WatchedDatabase {
     fn catch_up(&self) -> Result<()> {
         let mut route = Route::new(self.leader_timeout, WriteId::None);
         while block_on(self.shard.handle.catch_up(None)).is_err() {
+            if self.shard.handle.watchers.is_cut_off() {
+                return Err(self.shard.leadership().not_leader());
+            }
             std::thread::sleep(route.pause(Some(&self.shard))?);
         }
         Ok(())

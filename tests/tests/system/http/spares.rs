@@ -33,6 +33,7 @@ fn a_spare_knows_the_format_level_and_the_members() {
         assert_eq!(queued.status, 200, "{queued:?}");
     }
     assert_eq!(values(spare, "SELECT count(*) FROM t"), json!([[1]]));
+    assert_eq!(ask(spare, "GET", "/db/watch", "").status, 503);
     let members = ask(spare, "GET", "/nodes?nonvoters&ver=2", "").json();
     assert_eq!(members["nodes"].as_array().unwrap().len(), 3, "{members}");
 }

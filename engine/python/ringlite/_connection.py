@@ -438,10 +438,13 @@ def _checked_level(level: str | None) -> str | None:
     return str.upper(level)
 
 
-def _replace_locks() -> None:
-    """The threads that held these locks do not exist in the child of a fork."""
+def _release_connections() -> None:
+    """The threads that were using these connections do not exist in the child of a fork."""
     for connection in _remote_connections:
         connection._lock = threading.RLock()
+        if connection._session.is_running():
+            # Its call never returns, and has left the session in an unknown state.
+            connection._node = None
 
 
-os.register_at_fork(after_in_child=_replace_locks)
+os.register_at_fork(after_in_child=_release_connections)

@@ -284,6 +284,11 @@ impl Session {
         is_open.map_err(|error| to_exception(py, error))
     }
 
+    /// Whether a thread is within one of its calls.
+    fn is_running(&self) -> bool {
+        self.with_slot(|_| Ok(())).is_err()
+    }
+
     fn backup(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
         let backup = detached(py, || self.with(|connection| Ok(connection.backup(path))))?;
         on_thread(py, backup)

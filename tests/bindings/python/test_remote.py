@@ -96,6 +96,25 @@ def test_a_new_connection_inherits_no_state(db: ringlite.Connection, url: str) -
             assert not new.in_transaction
 
 
+def test_a_connection_in_use_at_a_fork_is_closed_in_the_child(url: str, tmp_path: Path) -> None:
+    program = f"""
+        import os, threading, time, ringlite
+        busy = ringlite.connect({url!r})
+        threading.Thread(target=busy.execute, args=[{ENDLESS!r}], daemon=True).start()
+        while not busy._session.is_running():
+            time.sleep(0.01)
+        if os.fork() == 0:
+            try:
+                busy.execute("SELECT 1")
+            except ringlite.ProgrammingError as error:
+                print(error)
+            busy.close()
+            raise SystemExit
+        print(os.wait()[1])
+    """
+    assert output_of(program, tmp_path) == "the connection is closed: open another one\n0\n"
+
+
 def test_connections_survive_a_fork(db: ringlite.Connection, url: str, tmp_path: Path) -> None:
     program = f"""
         import os, threading, ringlite

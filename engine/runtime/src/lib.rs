@@ -15,6 +15,7 @@ pub mod database_mark;
 pub mod deadline;
 pub mod direct_io;
 pub mod executor;
+pub mod leader_clock;
 pub mod machine;
 pub mod printable;
 pub mod slow_commits;

@@ -25,7 +25,6 @@ pub mod functions;
 mod joint_commit;
 mod large;
 mod last_error;
-mod leader_clock;
 mod limits;
 mod long_work;
 pub mod memory;

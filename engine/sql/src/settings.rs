@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_raft::FormatLevel;
+use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
 use ringlite_runtime::statements::Totals;
 
 use super::functions::Functions;
-use super::leader_clock::{LeaderClock, Timestamp};
 use crate::changes::epochs::Tenure;
 
 /// The values that a PRAGMA accepts.
@@ -95,6 +95,14 @@ impl Setting {
         index: FOREIGN_KEYS,
         value: 0,
     };
+
+    /// `PRAGMA defer_foreign_keys`, on or off.
+    pub(super) const fn defer_foreign_keys(is_on: bool) -> Self {
+        Self {
+            index: DEFER_FOREIGN_KEYS,
+            value: is_on as u32,
+        }
+    }
 
     /// Interprets a PRAGMA as SQLite does. `None` if it is not a session setting, if SQLite would
     /// ignore the value, or if it applies to an attached database only.

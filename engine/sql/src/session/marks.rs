@@ -7,6 +7,7 @@
 
 use ringlite_raft::FormatLevel;
 use ringlite_replica::Error;
+use ringlite_runtime::leader_clock::Timestamp;
 use ringlite_syntax::literal::quoted;
 use rusqlite::ffi;
 
@@ -15,7 +16,6 @@ use super::adoption::allow_schema_writes;
 use super::connection::SessionConnection;
 use crate::access::{Access, Needs};
 use crate::authorizer;
-use crate::leader_clock::Timestamp;
 use crate::settings::Setting;
 use crate::statement::{InternalStatements, literal};
 use crate::users::Permissions;

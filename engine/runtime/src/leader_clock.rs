@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 /// Measures one period of leadership.
 #[derive(Clone, Copy)]
-pub(super) struct LeaderClock {
+pub struct LeaderClock {
     period: i64,
     started: Instant,
 }
@@ -13,12 +13,13 @@ pub(super) struct LeaderClock {
 /// A time on two clocks, because the wall clock can jump and the monotonic one ends with its
 /// period.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Timestamp {
-    pub(super) unix_ms: i64,
+pub struct Timestamp {
+    /// The wall clock.
+    pub unix_ms: i64,
     /// A random id of the period of leadership.
-    pub(super) period: i64,
+    pub period: i64,
     /// Monotonic time since the start of the period.
-    pub(super) period_ms: i64,
+    pub period_ms: i64,
 }
 
 impl Default for LeaderClock {
@@ -32,7 +33,8 @@ impl Default for LeaderClock {
 }
 
 impl LeaderClock {
-    pub(super) fn now(&self) -> Timestamp {
+    /// The current time.
+    pub fn now(&self) -> Timestamp {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         Timestamp {
             unix_ms: since.unwrap_or_default().as_millis() as i64,
@@ -45,7 +47,7 @@ impl LeaderClock {
 impl Timestamp {
     /// The highest age of `earlier` that either clock suggests. A jump of the wall clock in either
     /// direction counts as age.
-    pub(super) fn age_ms_of(self, earlier: Self) -> u64 {
+    pub fn age_ms_of(self, earlier: Self) -> u64 {
         let monotonic = match self.period == earlier.period {
             true => self.period_ms.abs_diff(earlier.period_ms),
             false => self.period_ms.unsigned_abs(),

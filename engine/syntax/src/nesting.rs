@@ -1,17 +1,21 @@
 //! The transaction and the savepoints that a caller expects, judging by the text that it has sent.
 
+use std::hash::{DefaultHasher, Hasher as _};
+
 use crate::statement_text::{controls_transaction, starts_with_end, statement_starts};
 use crate::tokens::{is_one_of, tokens, unquoted};
 
 /// The length of `ROLLBACK TRANSACTION name TO SAVEPOINT name`.
 const TOKENS_MAX: usize = 6;
+/// With more savepoints than this, only a `COMMIT` or `ROLLBACK` ends the transaction.
+const SAVEPOINTS_MAX: usize = 64;
 
 /// What would be open if all of a caller's statements had succeeded.
 #[derive(Debug, Default)]
 pub struct Nesting {
     has_begun: bool,
-    /// In lower case, from the outermost.
-    savepoints: Vec<String>,
+    /// The hashes of their names, which can be long, from the outermost.
+    savepoints: Vec<u64>,
 }
 
 impl Nesting {
@@ -41,11 +45,16 @@ impl Nesting {
 
     fn follow_one(&mut self, words: &[&str]) {
         let is = |word: &str, keyword| is_one_of(word, &[keyword]);
-        let name_of = |word: &str| unquoted(word).to_ascii_lowercase();
-        let place = |word: &str| self.savepoints.iter().rposition(|it| *it == name_of(word));
+        let place = |word: &str| {
+            let name = hash_of_name(word);
+            self.savepoints.iter().rposition(|it| *it == name)
+        };
         match *words {
             [first, ..] if is(first, "BEGIN") => self.has_begun |= self.savepoints.is_empty(),
-            [first, .., name] if is(first, "SAVEPOINT") => self.savepoints.push(name_of(name)),
+            [first, .., name] if is(first, "SAVEPOINT") => match self.savepoints.len() {
+                SAVEPOINTS_MAX => *self = Self::begun(),
+                _ => self.savepoints.push(hash_of_name(name)),
+            },
             [first, .., name] if is(first, "RELEASE") => {
                 let kept = place(name).unwrap_or(usize::MAX);
                 self.savepoints.truncate(kept);
@@ -59,6 +68,12 @@ impl Nesting {
     }
 }
 
+fn hash_of_name(token: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(unquoted(token).to_ascii_lowercase().as_bytes());
+    hasher.finish()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -67,9 +82,19 @@ mod tests {
 
     use super::*;
 
-    const STATEMENT: &str = "begin( immediate)?|(commit|END|rollback)( transaction| work)?|\
+    const STATEMENT: &str = "begin( immediate)?|\
+        (commit|END|rollback)( transaction( a| 'a'| 1| a b| ,)?| work)?|\
         (savepoint|release|release savepoint|rollback to|rollback transaction to savepoint) \
         (a|\"A\"|b)|select 'begin'";
+
+    #[test]
+    fn it_stays_open_and_small_with_too_many_savepoints() {
+        let mut nesting = Nesting::default();
+        nesting.follow(&"SAVEPOINT a;".repeat(10 * SAVEPOINTS_MAX));
+        assert!(nesting.savepoints.len() <= SAVEPOINTS_MAX);
+        nesting.follow(&"RELEASE a;".repeat(10 * SAVEPOINTS_MAX - 1));
+        assert!(nesting.is_open());
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]

@@ -48,13 +48,34 @@ pub fn ends_transaction(sql: &str) -> bool {
 /// A malformed statement such as `COMMIT WORK` ends nothing.
 pub(crate) fn starts_with_end(sql: &str) -> bool {
     let mut tokens = tokens(sql).take_while(|token| *token != ";");
-    is_one_of(
-        tokens.next().unwrap_or_default(),
-        &["COMMIT", "END", "ROLLBACK"],
-    ) && tokens
-        .next()
-        .is_none_or(|token| is_one_of(token, &["TRANSACTION"]))
-        && !tokens.any(|token| is_one_of(token, &["TO"]))
+    let keyword = tokens.next().unwrap_or_default();
+    let starts_name = |first: char| first.is_alphabetic() || "_'\"`[".contains(first);
+    is_one_of(keyword, &["COMMIT", "END", "ROLLBACK"])
+        && (tokens.next()).is_none_or(|token| is_one_of(token, &["TRANSACTION"]))
+        && (tokens.next()).is_none_or(|name| name.starts_with(starts_name))
+        && tokens.next().is_none()
+}
+
+/// Whether the text calls one of these functions without arguments.
+pub fn calls_function(sql: &str, names: &[&str]) -> bool {
+    // Few texts have empty parentheses, and searching for them is faster than finding all tokens.
+    let mut opened = memchr::memchr_iter(b'(', sql.as_bytes());
+    let mut last = [""; 2];
+    opened.any(|at| sql[at + 1..].trim_ascii_start().starts_with(')'))
+        && tokens(sql).any(|token| {
+            let [name, open] = last;
+            last = [open, token];
+            (open, token) == ("(", ")") && is_one_of(name, names)
+        })
+}
+
+/// The statements of a text, each up to the start of the next.
+pub fn statement_texts(sql: &str) -> impl Iterator<Item = &str> {
+    let mut starts = statement_starts(sql).peekable();
+    std::iter::from_fn(move || {
+        let start = starts.next()?;
+        Some(&start[..start.len() - starts.peek().map_or(0, |next| next.len())])
+    })
 }
 
 /// Whether the text has a `RETURNING` clause, so that a statement that returns rows may also write.

@@ -1,6 +1,6 @@
 //! How far a batch of statements has run.
 
-use crate::request::{Executed, Nanoseconds, StatementResult};
+use crate::request::{Executed, Nanoseconds, SessionCounts, StatementResult};
 
 /// The progress of a batch that waits for the write lock.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,6 +26,8 @@ pub struct BatchProgress {
 pub struct BatchPosition {
     /// The number of texts that have run.
     pub answer_count: usize,
+    /// Those of the session.
+    pub counts: SessionCounts,
     has_begun: bool,
     from: usize,
     parameters_used: usize,
@@ -35,9 +37,10 @@ pub struct BatchPosition {
 
 impl BatchProgress {
     /// The position before the next statement.
-    pub fn position(&self) -> BatchPosition {
+    pub fn position(&self, counts: SessionCounts) -> BatchPosition {
         BatchPosition {
             answer_count: self.answers.len(),
+            counts,
             has_begun: self.has_begun,
             from: self.from,
             parameters_used: self.parameters_used,

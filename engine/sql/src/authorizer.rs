@@ -23,7 +23,7 @@ use rusqlite::{Connection, ffi};
 
 use super::access::{Allowed, Needs};
 use super::pragmas;
-use super::settings::Settings;
+use super::settings::{Setting, Settings};
 use super::statement::{CapturePragma, Control, Special};
 use super::subject::Subject;
 use super::verb::Verb;
@@ -267,6 +267,8 @@ struct State {
     allowed: Option<Arc<Allowed>>,
     /// The lasting settings that PRAGMAs have applied to the connection.
     settings: Settings,
+    /// Whether the last `PRAGMA defer_foreign_keys` has switched it on. SQLite may have reset it.
+    may_defer: bool,
     /// The statement that SQLite may not recompile during this call, or null.
     inspected: AtomicPtr<ffi::sqlite3_stmt>,
     /// Whether a SELECT that is compiled during this call needs `read` in every database.
@@ -322,6 +324,9 @@ impl State {
                 if let Some(Subject::Setting(setting)) = self.observed.subject {
                     self.settings.set(setting);
                     self.settings.forget_transient();
+                    if setting.is_transient() {
+                        self.may_defer = setting == Setting::defer_foreign_keys(true);
+                    }
                 }
                 authorization
             }
@@ -480,6 +485,11 @@ pub(super) fn foreign_keys(connection: &Connection) -> Option<bool> {
     lock(state_of(connection)?).settings.foreign_keys()
 }
 
+/// Whether statements may have been compiled with `defer_foreign_keys` on.
+pub(super) fn may_defer(connection: &Connection) -> bool {
+    state_of(connection).is_some_and(|state| lock(state).may_defer)
+}
+
 /// Replaces the record of the settings.
 pub(super) fn set_settings(connection: &Connection, mut settings: Settings) {
     settings.forget_transient();
@@ -550,6 +560,7 @@ pub(super) fn install(
         has_state: false,
         allowed: None,
         settings: Settings::NONE,
+        may_defer: false,
         inspected: AtomicPtr::default(),
         distrusts_selects: false,
         exposure: None,

@@ -32,15 +32,17 @@ const RESERVE_BYTES: usize = 4 << 10;
 fn reject_rest_of_transaction(batch: &mut Batch, was_open: bool) {
     let (statements, mut expected) = (batch.statements.clone(), Nesting::default());
     let (done, rest) = statements.split_at(batch.progress.answers.len());
-    let mut from = done.len() - 1;
-    match &batch.progress.transaction_start {
-        Some(start) if was_open => from = start.answer_count,
-        None if was_open => expected = Nesting::begun(),
-        _ => {}
+    let (failed, earlier) = done.split_last().expect("a statement has failed");
+    if was_open && let Some(start) = &batch.progress.transaction_start {
+        for statement in earlier.iter().skip(start.answer_count) {
+            expected.follow(&statement.sql);
+        }
     }
-    for statement in &done[from..] {
-        expected.follow(&statement.sql);
+    // It is older than the batch, or a failure has skipped its end.
+    if was_open && !expected.is_open() {
+        expected = Nesting::begun();
     }
+    expected.follow(&failed.sql);
     for statement in rest {
         if !expected.is_open() {
             return;
@@ -90,6 +92,10 @@ impl SqlSession {
         match self.run_batch(batch) {
             Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
                 self.abort()?;
+                self.configuration.rewind(&self.connection)?;
+                if let Some(start) = &batch.progress.transaction_start {
+                    self.set_counts(start.counts);
+                }
                 batch.progress.rewind_transaction();
                 self.run_batch(batch)
             }
@@ -109,7 +115,8 @@ impl SqlSession {
         }
         if batch.is_transaction && !batch.progress.has_begun {
             self.control("BEGIN")?;
-            batch.progress.transaction_start = Some(Box::new(batch.progress.position()));
+            let start = batch.progress.position(self.session_counts());
+            batch.progress.transaction_start = Some(Box::new(start));
             batch.progress.has_begun = true;
         }
         let statements = batch.statements.clone();
@@ -296,7 +303,8 @@ impl SqlSession {
         while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
             // Only the last statement of a text has a result.
             drop(answer);
-            let start = (!self.in_transaction()).then(|| batch.progress.position());
+            let start =
+                (!self.in_transaction()).then(|| batch.progress.position(self.session_counts()));
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
                 BatchUse::Check => self

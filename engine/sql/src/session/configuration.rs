@@ -19,8 +19,8 @@ use crate::subject::Subject;
 pub(super) struct Configuration {
     /// The default for foreign keys when the open transaction began.
     default_in_transaction: bool,
-    /// The session's own choice at that time.
-    chosen_in_transaction: Option<bool>,
+    /// The session's own settings at that time.
+    at_begin: Settings,
     /// Whether foreign keys have been off in the open transaction.
     were_off_in_transaction: bool,
     /// The settings that have applied to a statement.
@@ -40,15 +40,12 @@ impl Configuration {
         wanted: &Settings,
     ) -> Result<(), Error> {
         self.used = Settings::NONE;
-        let current = authorizer::settings(connection.sqlite());
-        if current == *wanted {
-            return Ok(());
-        }
-        for setting in current.changes_to(wanted) {
-            connection.internal().run(&setting.statement())?;
-        }
-        authorizer::set_settings(connection.sqlite(), *wanted);
-        Ok(())
+        apply(connection, wanted)
+    }
+
+    /// Restores the settings with which the last transaction began, so that it can run again.
+    pub(super) fn rewind(&self, connection: &SessionConnection) -> Result<(), Error> {
+        apply(connection, &self.at_begin)
     }
 
     /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
@@ -61,7 +58,10 @@ impl Configuration {
         self.ignore_pinned_pragma(connection);
         let chosen = authorizer::foreign_keys(connection.sqlite());
         if !connection.in_transaction() {
-            self.chosen_in_transaction = chosen;
+            self.at_begin = authorizer::settings(connection.sqlite());
+            if defers_foreign_keys(connection)? {
+                self.at_begin.set(Setting::defer_foreign_keys(true));
+            }
             self.default_in_transaction = connection.environment().foreign_keys.get();
             self.were_off_in_transaction = false;
         }
@@ -79,7 +79,7 @@ impl Configuration {
             .load(Ordering::Relaxed);
         if is_pinned && connection.in_transaction() {
             let settings = authorizer::settings(connection.sqlite());
-            let settings = settings.with_foreign_keys(self.chosen_in_transaction);
+            let settings = settings.with_foreign_keys(self.at_begin.foreign_keys());
             authorizer::set_settings(connection.sqlite(), settings);
         }
     }
@@ -166,6 +166,32 @@ impl Configuration {
             ),
         })
     }
+}
+
+fn apply(connection: &SessionConnection, wanted: &Settings) -> Result<(), Error> {
+    let current = authorizer::settings(connection.sqlite());
+    if current == *wanted {
+        return Ok(());
+    }
+    for setting in current.changes_to(wanted) {
+        connection.internal().run(&setting.statement())?;
+    }
+    authorizer::set_settings(connection.sqlite(), *wanted);
+    Ok(())
+}
+
+/// Whether `defer_foreign_keys` is on. When SQLite resets it, it keeps the statements that it has
+/// compiled meanwhile. Those ignore `RESTRICT`, and keep their rows after a violation. Setting the
+/// PRAGMA makes it compile them again.
+pub(super) fn defers_foreign_keys(connection: &SessionConnection) -> Result<bool, Error> {
+    if !authorizer::may_defer(connection.sqlite()) {
+        return Ok(false);
+    }
+    let is_on = connection.internal().number("PRAGMA defer_foreign_keys")? != 0;
+    if !is_on {
+        (connection.internal()).run(&Setting::defer_foreign_keys(false).statement())?;
+    }
+    Ok(is_on)
 }
 
 /// Whether all settings have the values of a new connection.

@@ -100,6 +100,8 @@ impl Cursor {
                 }
             }
         }
+        // Validation cannot repeat an error.
+        self.read.take_if(|_| failed.is_some());
         if let (Step::Done, Some(read)) = (step, &mut self.read) {
             read.finish();
         }

@@ -15,8 +15,8 @@ use crate::statement::{Statement, Step};
 impl SqlSession {
     pub(super) fn prepare(&mut self, sql: &str, allow_tail: bool) -> Result<Reply, Error> {
         let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
-        self.statements
-            .prepare(&self.connection, sql, allow_tail, compile)
+        let prepared = (self.statements).prepare(&self.connection, sql, allow_tail, compile);
+        prepared.inspect_err(|_| self.reads.note_compile_error())
     }
 
     pub(super) fn finalize(&mut self, id: StatementId) -> Result<Reply, Error> {
@@ -33,7 +33,7 @@ impl SqlSession {
             // The compilation may have been slow.
             stopper.end_statement(stopper.watch.statement_begun_at(), || sql[from..].into());
         }
-        taken
+        taken.inspect_err(|_| self.reads.note_compile_error())
     }
 
     /// Resets a statement that has finished or failed, and returns it to the cache.

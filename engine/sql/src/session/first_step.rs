@@ -89,6 +89,9 @@ impl SqlSession {
         let defers_drops = self.configuration.apply_foreign_keys(&self.connection)?;
         self.admit(statement)?;
         if statement.special().is_some() {
+            if self.in_transaction() {
+                attached::take_snapshots(&self.connection)?;
+            }
             let stepped = self.step_special(statement, parameters);
             return match is_outdated_snapshot(&stepped) && self.renew_snapshot()? {
                 true => Ok(None),

@@ -15,7 +15,9 @@ use ringlite_replica::rows::{PackedRows, Value, ValueRef};
 use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::configuration::defers_foreign_keys;
 use super::connection::SessionConnection;
+use crate::settings::Setting;
 use crate::statement::{Control, Statement, Step};
 
 /// The limits for validation: the number of reads, the bytes of their results, texts and
@@ -107,6 +109,7 @@ struct ReadSet {
     /// The number of statements of any kind that have run in it.
     begun: usize,
     done: Vec<RecordedRead>,
+    has_compile_error: bool,
     bytes: usize,
     steps: u64,
 }
@@ -162,6 +165,11 @@ impl ReadValidation {
         }
     }
 
+    /// Prevents validation: an error such as "no such table" is a read that is not repeated.
+    pub(super) fn note_compile_error(&mut self) {
+        self.reads.has_compile_error = true;
+    }
+
     /// Whether any statement has run in the transaction.
     pub(super) fn has_statements(&self) -> bool {
         self.reads.begun > 0
@@ -197,7 +205,9 @@ impl ReadValidation {
 
     /// Whether the transaction has run only reads, in one database and within the limits.
     pub(super) fn can_validate(&self, connection: &SessionConnection) -> bool {
-        self.is_enabled && !connection.has_attached() && self.reads.begun == self.reads.done.len()
+        let is_recorded =
+            self.reads.begun == self.reads.done.len() && !self.reads.has_compile_error;
+        self.is_enabled && !connection.has_attached() && is_recorded
     }
 
     /// Repeats the reads on `newest`. If all results are equal, it replaces the transaction with a
@@ -216,8 +226,12 @@ impl ReadValidation {
         if is_checked && !self.reads.done.iter().all(is_same) {
             return Ok(false);
         }
-        connection.internal().run("COMMIT")?;
-        connection.internal().run("BEGIN IMMEDIATE")?;
+        let (internal, defers) = (connection.internal(), defers_foreign_keys(connection)?);
+        internal.run("COMMIT")?;
+        internal.run("BEGIN IMMEDIATE")?;
+        if defers {
+            internal.run(&Setting::defer_foreign_keys(true).statement())?;
+        }
         self.is_renewed = true;
         Ok(true)
     }

@@ -68,6 +68,39 @@ fn a_transaction_can_write_after_changes_to_rows_that_it_has_not_read() {
 }
 
 #[test]
+fn a_failed_read_prevents_validation() {
+    let (_directory, mut sql) = sessions();
+    let fails_late = "SELECT json(iif(a = 2, '{', a)) FROM u";
+    for probe in ["SELECT * FROM missing", fails_late] {
+        begin(&mut sql, "SELECT a FROM u");
+        let (source, limit) = (text(probe), RowLimit::Whole { bytes_max: 9_999 });
+        let failed = ran(&mut sql, Work::Query { source, limit });
+        assert!(matches!(failed.outcome, Outcome::Failed(_)), "{failed:?}");
+        write_as(&mut sql, OTHER, "INSERT INTO t (a) VALUES (random())");
+        let rejected = ran(&mut sql, Work::Execute(text(INSERT)));
+        assert!(conflicts(&rejected.outcome), "{probe}: {rejected:?}");
+        ran(&mut sql, Work::Execute(text("ROLLBACK")));
+    }
+}
+
+#[test]
+fn foreign_keys_stay_deferred_on_the_newer_snapshot() {
+    let (_directory, mut sql) = sessions();
+    ran(
+        &mut sql,
+        Work::Execute(text("PRAGMA defer_foreign_keys = ON")),
+    );
+    begin(&mut sql, "SELECT a FROM u");
+    write_as(&mut sql, OTHER, "INSERT INTO t (a) VALUES ('first')");
+    let written = ran(&mut sql, Work::Execute(text(INSERT)));
+    assert!(written.connection_state.is_renewed, "{written:?}");
+    assert_eq!(
+        query(&mut sql, "PRAGMA defer_foreign_keys"),
+        [[Value::Integer(1)]]
+    );
+}
+
+#[test]
 fn a_transaction_whose_reads_have_changed_keeps_its_snapshot() {
     let (_directory, mut sql) = sessions();
     for change in [

@@ -410,7 +410,11 @@ fn a_transaction_takes_all_its_snapshots_at_one_moment() {
     let (mut node, reader) = leading(|_| ());
     let writer = node.open(2);
     done(&mut node, writer, "ATTACH 'b' AS other");
-    for begin in ["BEGIN", "SAVEPOINT s"] {
+    for begin in [
+        "BEGIN",
+        "SAVEPOINT s",
+        "BEGIN; PRAGMA capture_changes = OFF",
+    ] {
         done(&mut node, reader, begin);
         let in_main = read(&mut node, reader, "SELECT count(*) FROM main.t");
         done(&mut node, writer, BOTH);
@@ -438,7 +442,7 @@ fn a_transaction_takes_all_its_snapshots_at_one_moment() {
     );
     settle(&mut node);
     assert!(node.reply(parked).is_ok());
-    assert_eq!(counts(&mut node), (4, 4));
+    assert_eq!(counts(&mut node), (5, 5));
 }
 
 /// On a worker, the event loop could commit between the first snapshot and the second.

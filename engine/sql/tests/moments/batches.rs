@@ -79,6 +79,58 @@ fn a_transaction_that_a_batch_begins_does_not_conflict() {
     }
 }
 
+const DEFER: &str = "PRAGMA defer_foreign_keys = ON";
+const CHILD: &str = "INSERT INTO child VALUES (7)";
+
+fn with_foreign_key() -> (TestNode, SessionId) {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let schema = "CREATE TABLE parent (id PRIMARY KEY); CREATE TABLE child (id REFERENCES parent)";
+    let created = send(&mut node, session, batch(&[schema]));
+    assert_eq!(summary(&mut node, created), ["ok"]);
+    (node, session)
+}
+
+#[test]
+fn a_transaction_runs_again_with_the_state_that_it_began_with() {
+    let (mut node, session) = with_foreign_key();
+    let other = node.open(2);
+    node.execute(other, &format!("BEGIN; {INSERT}"));
+    let texts = [
+        DEFER,
+        "BEGIN",
+        "SELECT 'a' LIKE 'A' FROM (SELECT count(*) FROM t)",
+        "PRAGMA case_sensitive_like = ON",
+        CHILD,
+        "INSERT INTO parent VALUES (7)",
+        "COMMIT",
+    ];
+    let request = send(&mut node, session, batch(&texts));
+    node.execute(other, "COMMIT");
+    let expected = ["ok", "ok", "1", "ok", "ok", "ok", "ok"];
+    assert_eq!(summary(&mut node, request), expected);
+}
+
+#[test]
+fn a_statement_that_has_run_with_deferred_foreign_keys_leaves_no_orphan_later() {
+    let (mut node, session) = with_foreign_key();
+    let count = "SELECT count(*) FROM child";
+    let texts = [
+        "BEGIN", DEFER, CHILD, "ROLLBACK", "BEGIN", CHILD, "COMMIT", count,
+    ];
+    let request = send(&mut node, session, batch(&texts));
+    assert_eq!(summary(&mut node, request)[5..], ["error 787", "ok", "0"]);
+}
+
+#[test]
+fn a_commit_that_was_not_reached_does_not_let_later_statements_autocommit() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let rolls_back = "INSERT OR ROLLBACK INTO t (rowid) VALUES (1), (1)";
+    let texts = ["BEGIN", "bad; COMMIT", rolls_back, INSERT, "ROLLBACK"];
+    let request = send(&mut node, session, batch(&texts));
+    assert_eq!(summary(&mut node, request)[3], "error 516");
+    assert_eq!(node.rows(), 0);
+}
+
 #[test]
 fn a_transaction_whose_reads_the_client_has_seen_still_conflicts() {
     let (mut node, session) = TestNode::leading(|_| ());

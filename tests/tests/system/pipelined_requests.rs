@@ -69,6 +69,8 @@ fn the_rest_of_a_failed_transaction_does_not_autocommit() {
         };
         let codes = run(&["BEGIN", INSERT, ROLLS_BACK, INSERT, "COMMIT", INSERT]);
         assert_eq!(codes, [0, 0, 2067, ABORTED, ABORTED, 0]);
+        let codes = run(&["SAVEPOINT s", ROLLS_BACK, INSERT, "RELEASE s", INSERT]);
+        assert_eq!(codes, [0, 2067, ABORTED, ABORTED, 0]);
 
         holder.execute("BEGIN IMMEDIATE", &[]).unwrap();
         assert_eq!(run(&["BEGIN IMMEDIATE", INSERT]), [5, ABORTED]);
@@ -77,5 +79,5 @@ fn the_rest_of_a_failed_transaction_does_not_autocommit() {
         assert_eq!(run(&[INSERT]), [0]);
     }
     let count = holder.query("SELECT count(*) FROM t", &[]).unwrap();
-    assert_eq!(count.rows, [[Value::Integer(4)]]);
+    assert_eq!(count.rows, [[Value::Integer(6)]]);
 }

@@ -17,8 +17,8 @@ use ringlite_syntax::statement_text::controls_transaction;
 pub(super) struct Pipeline {
     /// Whether the last response has left a transaction open.
     is_open: bool,
-    /// The transaction that the next request expects, although it has failed.
-    lost: Nesting,
+    /// The transaction that the next request expects, even if it has failed.
+    expected: Nesting,
     /// The prepared statements that begin or end a transaction or savepoint.
     controls: HashMap<StatementId, Arc<str>>,
 }
@@ -51,10 +51,10 @@ impl Pipeline {
 
     /// The error that a request gets instead of running.
     pub(super) fn rejection(&mut self, issued: &Issued) -> Option<Error> {
-        let (Issued::Run(sql), true) = (issued, self.lost.is_open()) else {
+        let (Issued::Run(sql), true) = (issued, self.has_lost_transaction()) else {
             return None;
         };
-        self.lost.follow(sql.as_deref().unwrap_or_default());
+        self.expected.follow(sql.as_deref().unwrap_or_default());
         Some(Error::rolled_back_earlier())
     }
 
@@ -65,12 +65,10 @@ impl Pipeline {
         reply: &Result<Reply>,
         state: TransactionState,
     ) {
-        let was_open = std::mem::replace(&mut self.is_open, state != TransactionState::None);
-        if reply.is_err() && was_open && !self.is_open {
-            self.lost = Nesting::begun();
-        }
+        self.is_open = state != TransactionState::None;
         match (issued, reply) {
-            (Issued::Run(Some(sql)), Err(_)) if !self.is_open => self.lost.follow(&sql),
+            (Issued::Run(_) | Issued::NextRows, Ok(_)) if !self.is_open => self.forget_loss(),
+            (Issued::Run(Some(sql)), _) => self.expected.follow(&sql),
             (
                 Issued::Prepare(sql),
                 Ok(Reply::Prepared {
@@ -84,15 +82,18 @@ impl Pipeline {
             }
             _ => {}
         }
+        if self.is_open && !self.expected.is_open() {
+            self.expected = Nesting::begun();
+        }
     }
 
     /// Whether the next statement fails, unless the client has waited for the current response.
     pub(super) fn has_lost_transaction(&self) -> bool {
-        self.lost.is_open()
+        self.expected.is_open() && !self.is_open
     }
 
     /// The client sends its next request only after it has seen the failure.
     pub(super) fn forget_loss(&mut self) {
-        self.lost = Nesting::default();
+        self.expected = Nesting::default();
     }
 }

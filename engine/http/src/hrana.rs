@@ -7,6 +7,7 @@ mod baton;
 mod chain;
 mod errors;
 mod execution;
+mod look_ahead;
 mod lost_response;
 mod output;
 mod prepared;
@@ -36,7 +37,7 @@ use ringlite_syntax::tokens::is_one_of;
 use self::baton::{Baton, State};
 use self::errors::Problem;
 use self::execution::Execution;
-use self::request::{Parsed, Request};
+use self::request::{Parsed, Request, Sql};
 use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
@@ -176,22 +177,27 @@ fn commits_nothing(parsed: &Parsed) -> bool {
     }
     stored.retain(|_, _| parsed.baton.is_none());
     let texts = statements.map(|at| at.sql.as_ref().or(stored.get(&at.sql_id).copied()));
-    let mut texts = texts.map(|sql| sql.map(|sql| &*sql.0));
     let baton = parsed.baton.as_ref().and_then(|text| text.parse().ok());
-    let in_transaction = baton.is_some_and(|baton: Baton| baton.state == State::InTransaction);
+    let mut in_transaction = baton.is_some_and(|baton: Baton| baton.state == State::InTransaction);
     // Any number of steps can name one stored text, which is scanned only once.
-    let (mut known, mut has_ended) = (HashMap::new(), !in_transaction);
-    let mut is_harmless = |sql: &str| {
+    let mut known = HashMap::new();
+    for text in texts {
+        let Some(Sql(sql)) = text else {
+            return false;
+        };
         let scan = || {
             let only_reads = is_single_select(sql) || begins(sql);
             let is_inner = !only_reads && !is_script(sql) && !may_commit(sql, true);
             (only_reads, is_inner, is_inner && ends_transaction(sql))
         };
-        let key = (sql.as_ptr().addr(), sql.len());
-        let (only_reads, is_inner, rolls_back) = *known.entry(key).or_insert_with(scan);
-        only_reads || is_inner && !std::mem::replace(&mut has_ended, rolls_back)
-    };
-    texts.all(|sql| sql.is_some_and(&mut is_harmless))
+        let (only_reads, is_inner, rolls_back) =
+            *known.entry(sql.as_ptr().addr()).or_insert_with(scan);
+        if !(only_reads || is_inner && in_transaction) {
+            return false;
+        }
+        in_transaction &= !rolls_back;
+    }
+    true
 }
 
 /// The statements of a request that any leader runs with its write id.

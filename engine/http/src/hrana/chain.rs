@@ -9,28 +9,11 @@ use std::sync::Arc;
 use ringlite_api::StatementKind;
 use ringlite_replica::request::{Batch, BatchUse};
 use ringlite_session::BatchMemory;
-use ringlite_syntax::statement_text::{first_keyword, statement_starts};
-use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::prepared::{Prepared, Scope};
 
 /// Bounds the work of building and answering one chain between two yields.
 const STEPS_MAX: usize = 1_024;
-
-/// Whether the first statement certainly writes. `None` if it begins or ends a transaction.
-fn writes(sql: &str) -> Option<bool> {
-    const WRITES: &[&str] = &[
-        "INSERT", "REPLACE", "UPDATE", "DELETE", "CREATE", "ALTER", "DROP",
-    ];
-    let keyword = first_keyword(sql);
-    let sets_header = || {
-        matches!(Vec::from_iter(tokens(sql).take(3))[..],
-            [_, name, "=" | "("] if is_one_of(name, &["user_version", "application_id"]))
-    };
-    let is_control = is_one_of(keyword, &["BEGIN", "COMMIT", "END", "ROLLBACK"]);
-    let is_pragma = is_one_of(keyword, &["PRAGMA"]);
-    (!is_control).then(|| is_one_of(keyword, WRITES) || is_pragma && sets_header())
-}
 
 /// At least one statement.
 pub(super) struct Chain {
@@ -67,7 +50,7 @@ impl Chain {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.is_open && self.steps.len() < STEPS_MAX
+        self.is_open && !self.locks_early && self.steps.len() < STEPS_MAX
     }
 
     /// Appends a statement to an open chain. Returns false if it has to run separately.
@@ -99,18 +82,9 @@ impl Chain {
         }
     }
 
-    /// Makes a plain BEGIN that runs alone take the write lock, if the `later` statements of its
-    /// HTTP request may read and then write in its transaction. They could otherwise conflict.
-    pub(super) fn look_ahead(&mut self, later: impl Iterator<Item = Arc<str>>) {
-        if matches!(&self.steps[..], [only] if only.is_plain_begin()) {
-            let of_text =
-                |sql: Arc<str>| Vec::from_iter(statement_starts(&sql).take(STEPS_MAX).map(writes));
-            let mut inner = later
-                .flat_map(of_text)
-                .take(STEPS_MAX)
-                .map_while(|writes| writes);
-            self.locks_early = inner.position(|writes| writes) > Some(0);
-        }
+    /// Whether it is a plain BEGIN that runs alone.
+    pub(super) fn only_begins(&self) -> bool {
+        matches!(&self.steps[..], [only] if only.is_plain_begin())
     }
 
     /// Its batch, which takes the values of its steps, and the memory of that batch's results. Its

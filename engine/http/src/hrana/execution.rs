@@ -14,6 +14,7 @@ use ringlite_syntax::tokens::is_one_of;
 
 use super::chain::Chain;
 use super::errors::Problem;
+use super::look_ahead::Rest;
 use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
 use super::request::{Condition, Request, Sql, Statement, Step};
 use super::script::next_part;
@@ -126,7 +127,7 @@ impl<'a> Execution<'a> {
             Request::Execute(statement) => Answer::Execute(self.execute(statement, later).await?),
             Request::Batch(steps) => Answer::Batch(self.batch(steps, later).await?),
             Request::Sequence(statement) => match self.sql_of(statement) {
-                Ok(sql) => self.sequence(&sql).await?,
+                Ok(sql) => self.sequence(&sql, later).await?,
                 Err(problem) => Answer::Failed(problem),
             },
             Request::Describe(statement) => self.describe(statement).await?,
@@ -181,7 +182,7 @@ impl<'a> Execution<'a> {
         let outcome = match self.prepare(statement).await {
             Ok(prepared) => {
                 let mut chain = Chain::of_one(prepared);
-                chain.look_ahead(self.texts_of(&[], later));
+                self.look_ahead(&mut chain, "", &[], later);
                 self.run(chain).await?.swap_remove(0)
             }
             Err(problem) => Err(problem),
@@ -192,22 +193,17 @@ impl<'a> Execution<'a> {
         Ok(outcome)
     }
 
-    /// The SQL that these steps and requests may run.
-    fn texts_of(&self, steps: &[Step], requests: &[Request]) -> impl Iterator<Item = Arc<str>> {
-        let of_requests = requests.iter().flat_map(|request| {
-            let (own, steps) = match request {
-                Request::Execute(it) | Request::Sequence(it) => (self.sql_of(it).ok(), &[][..]),
-                Request::StoreSql(_, Sql(sql)) => (Some(Arc::clone(sql)), &[][..]),
-                Request::Batch(steps) => (None, &steps[..]),
-                _ => (None, &[][..]),
+    /// Makes a plain BEGIN that runs alone take the write lock, if the rest of its HTTP request
+    /// could otherwise conflict.
+    fn look_ahead(&self, chain: &mut Chain, script: &str, steps: &[Step], requests: &[Request]) {
+        if chain.only_begins() {
+            let rest = Rest {
+                script,
+                steps,
+                requests,
             };
-            own.into_iter().chain(self.texts_of_steps(steps))
-        });
-        self.texts_of_steps(steps).chain(of_requests)
-    }
-
-    fn texts_of_steps(&self, steps: &[Step]) -> impl Iterator<Item = Arc<str>> {
-        steps.iter().filter_map(|step| self.sql_of(&step.stmt).ok())
+            chain.locks_early = rest.reads_before_writing(&self.stream.texts);
+        }
     }
 
     fn note_not_run(&mut self, statement: &Statement) {
@@ -246,9 +242,7 @@ impl<'a> Execution<'a> {
         while let Some(step) = steps.get(outcomes.len()) {
             self.pacer.yield_if_due().await;
             if !is_due(step, &outcomes, self.is_autocommit()) {
-                if self.missing.is_open() {
-                    self.note_not_run(&step.stmt);
-                }
+                self.note_not_run(&step.stmt);
                 outcomes.push(None);
                 continue;
             }
@@ -269,7 +263,7 @@ impl<'a> Execution<'a> {
                 self.pacer.yield_if_due().await;
             }
             chain.decide_locking();
-            chain.look_ahead(self.texts_of(&steps[outcomes.len() + 1..], later));
+            self.look_ahead(&mut chain, "", &steps[outcomes.len() + 1..], later);
             self.is_last = is_last_request && Some(outcomes.len() + chain.steps.len() - 1) == last;
             outcomes.extend(self.run(chain).await?.into_iter().map(Some));
             if let Some(Some(Err(_))) = outcomes.last() {
@@ -280,7 +274,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs a script until a statement fails.
-    async fn sequence(&mut self, script: &Arc<str>) -> Attempted<Answer> {
+    async fn sequence(&mut self, script: &Arc<str>, later: &[Request]) -> Attempted<Answer> {
         let (mut from, is_last_request) = (0, self.is_last);
         while let Some((first, end)) = next_part(script, from).await {
             let rest = &script[from..];
@@ -292,6 +286,7 @@ impl<'a> Execution<'a> {
                 }
             };
             from = end;
+            self.look_ahead(&mut chain, &script[from..], &[], later);
             while chain.is_open()
                 && let Some((Ok(next), end)) = next_part(script, from).await
                 && chain.push(next)
@@ -407,7 +402,7 @@ impl<'a> Execution<'a> {
         let (mut batch, memory) = chain.batch(self.request_bytes + self.result_bytes);
         batch.leaves_marks = self.is_last;
         let was_open = session.in_transaction();
-        let only_begins = !was_open && matches!(&chain.steps[..], [only] if only.is_plain_begin());
+        let only_begins = !was_open && chain.only_begins();
         if only_begins {
             batch = plain_begin();
         }

@@ -190,6 +190,10 @@ fn the_statements_behind_a_failed_begin_do_not_autocommit() {
     let unreached = json!({"type": "sequence", "sql": "CREATE TABLE t (a); BEGIN"});
     for begin in [
         unreached,
+        json!({"type": "batch", "batch": {"steps": [
+            {"stmt": {"sql": "CREATE TABLE t (a)"}},
+            {"stmt": {"sql": "BEGIN"}, "condition": {"type": "ok", "step": 0}},
+        ]}}),
         execute("BEGIN; SELECT 1"),
         execute("SAVEPOINT a-b"),
     ] {

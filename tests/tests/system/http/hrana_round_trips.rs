@@ -265,11 +265,31 @@ fn a_transaction_whose_request_shows_a_write_takes_the_lock_before_it_reads() {
         "COMMIT",
     ];
     let in_savepoint = ["SAVEPOINT s", statements[1], INSERT, "RELEASE s"];
+    let sequence = |sql: &str| json!({"type": "sequence", "sql": sql});
+    let (read, with) = (statements[1], format!("WITH c AS (SELECT 1) {INSERT}"));
+    let rolls_back = [
+        "BEGIN",
+        "SAVEPOINT s",
+        read,
+        "ROLLBACK TO s",
+        &with,
+        "COMMIT",
+    ];
     for requests in [
         statements.map(execute).to_vec(),
+        statements.map(sequence).to_vec(),
+        vec![sequence(&statements.join(";"))],
+        vec![
+            execute("BEGIN"),
+            json!({"type": "store_sql", "sql_id": 1, "sql": INSERT}),
+            execute(read),
+            json!({"type": "execute", "stmt": {"sql_id": 1}}),
+            execute("COMMIT"),
+        ],
+        rolls_back.map(execute).to_vec(),
         vec![batch(&texts(&statements))],
         vec![batch(&texts(&in_savepoint))],
-        vec![json!({"type": "sequence", "sql": in_savepoint.join(";")})],
+        vec![sequence(&in_savepoint.join(";"))],
     ] {
         let holder = run(address, &null, &[execute("BEGIN"), execute(INSERT)]);
         // A reader does not wait.
@@ -285,7 +305,7 @@ fn a_transaction_whose_request_shows_a_write_takes_the_lock_before_it_reads() {
             run(address, &holder, &[execute("COMMIT")]);
         });
     }
-    assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[8]]));
+    assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[16]]));
 }
 
 #[test]

@@ -6,8 +6,14 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     ringlite::cli::fuzz_script(bytes);
-    ringlite_syntax::normalise::assert_hides_strings(&String::from_utf8_lossy(bytes));
-    ringlite_syntax::nesting::Nesting::default().follow(&String::from_utf8_lossy(bytes));
-    let alter = format!("ALTER TABLE t {}", String::from_utf8_lossy(bytes));
+    let sql = String::from_utf8_lossy(bytes);
+    ringlite_syntax::normalise::assert_hides_strings(&sql);
+    ringlite_syntax::nesting::Nesting::default().follow(&sql);
+    for statement in ringlite_syntax::statement_text::statement_texts(&sql) {
+        ringlite_syntax::statement_text::calls_function(statement, &["changes"]);
+        drop(ringlite_syntax::temporary_tables::Change::of(statement));
+        ringlite_syntax::temporary_tables::unqualified_names(statement).for_each(drop);
+    }
+    let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));
 });

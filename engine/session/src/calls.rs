@@ -50,6 +50,7 @@ pub(crate) struct Calls {
     /// Copies of the machine's state, so that reads of this node's copy need no lock.
     transaction: AtomicU8,
     has_settings: AtomicBool,
+    has_temporary_tables: AtomicBool,
 }
 
 struct State {
@@ -82,6 +83,7 @@ impl Calls {
             state: Mutex::new(State { machine, waiting }),
             transaction: AtomicU8::new(TransactionStatus::None as u8),
             has_settings: AtomicBool::new(settings != Settings::NONE),
+            has_temporary_tables: AtomicBool::new(false),
         }
     }
 
@@ -95,6 +97,7 @@ impl Calls {
         let State { machine, waiting } = &mut *state;
         (self.transaction).store(machine.transaction() as u8, Ordering::Release);
         (self.has_settings).store(*machine.settings() != Settings::NONE, Ordering::Release);
+        (self.has_temporary_tables).store(!machine.temporary().is_empty(), Ordering::Release);
         let woken = machine.take_woken().into_iter();
         let woken = Vec::from_iter(woken.filter_map(|number| waiting.remove(&number)));
         drop(state);
@@ -107,6 +110,12 @@ impl Calls {
             true => *lock(&self.state).machine.settings(),
             false => Settings::NONE,
         }
+    }
+
+    /// Whether the statements may name a temporary table, including one that has been lost.
+    pub(crate) fn names_temporary_table(&self, sql: &str) -> bool {
+        self.has_temporary_tables.load(Ordering::Acquire)
+            && lock(&self.state).machine.temporary().are_named_in(sql)
     }
 
     /// See [`ClientMachine::settings_for_transaction`].

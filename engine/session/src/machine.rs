@@ -13,6 +13,7 @@
 //! has been lost. An error that only a dropped call has received therefore changes nothing.
 
 mod call;
+mod counts;
 mod failure;
 mod order;
 mod retry;
@@ -32,6 +33,8 @@ use rusqlite::ffi;
 
 pub use self::call::{Action, Call, Delivery, Destination, Dispatch};
 use self::call::{Conclusion, FollowUp, Stage};
+use self::counts::Counts;
+pub(crate) use self::counts::reads_counts;
 pub use self::failure::{Attempted, Failure};
 use self::order::{CallOrder, Follows};
 use self::retry::PAUSE_MAX;
@@ -67,6 +70,7 @@ pub struct ClientMachine {
     after_loss: AfterLoss,
     settings: RecordedSettings,
     temporary: TemporaryNames,
+    counts: Counts,
     /// The calls below this number are interrupted.
     interrupted_below: u64,
 }
@@ -89,6 +93,11 @@ impl ClientMachine {
     /// The PRAGMAs for a transaction in another session, which uses up the transient ones.
     pub fn settings_for_transaction(&mut self) -> Settings {
         self.settings.for_transaction()
+    }
+
+    /// The temporary tables that its calls have created.
+    pub(crate) fn temporary(&self) -> &TemporaryNames {
+        &self.temporary
     }
 
     /// The transaction, as the caller has seen it.
@@ -241,8 +250,8 @@ impl ClientMachine {
             pinned.or_else(|| environment.session(self.settings.get())),
             follows,
         ) {
-            (Some(to), Follows::Nothing) => Ok(self.dispatch(call, to, member)),
-            (Some(to), Follows::CallTo(same)) if to == same => Ok(self.dispatch(call, to, member)),
+            (Some(to), Follows::Nothing) => self.dispatch(call, to, member),
+            (Some(to), Follows::CallTo(same)) if to == same => self.dispatch(call, to, member),
             // The rows of a query end with its session.
             (None, _) if call.traits.continues_query => Err(Error::NotLeader { leader: None }),
             (None, Follows::Nothing) if std::mem::take(&mut call.has_connected) => {
@@ -287,7 +296,16 @@ impl ClientMachine {
         Err(transaction_aborted())
     }
 
-    fn dispatch(&mut self, call: &mut Call, to: Destination, member: Option<Member>) -> Action {
+    fn dispatch(
+        &mut self,
+        call: &mut Call,
+        to: Destination,
+        member: Option<Member>,
+    ) -> Result<Action> {
+        let lost_table = self.temporary.report_loss(to, &call.sql);
+        if let Some(error) = lost_table.or_else(|| self.counts.report_loss(to, &call.sql)) {
+            call.prevent_rerun(error)?;
+        }
         call.has_connected = false;
         call.member = call.member.or(member);
         let traits = call.traits;
@@ -306,7 +324,7 @@ impl ClientMachine {
             call.stage = Stage::Checking;
             dispatch.instead = Some(Work::query("SELECT 1", Vec::new()));
             dispatch.may_commit = false;
-            return Action::Send(dispatch);
+            return Ok(Action::Send(dispatch));
         }
         if member.is_some() && traits.commits {
             self.order.note_commit(call.number);
@@ -315,7 +333,7 @@ impl ClientMachine {
             self.view.note_sent(call.number, traits);
         }
         call.may_commit = dispatch.may_commit;
-        Action::Send(dispatch)
+        Ok(Action::Send(dispatch))
     }
 
     fn attempted(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
@@ -348,27 +366,23 @@ impl ClientMachine {
         call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
         let sql = call.sql.clone();
-        if report.is_some() && call.traits.may_create {
-            self.temporary.note(to, &sql);
+        let has_run = matches!(&attempted, Ok(reply) if !matches!(reply, Reply::NotCommitted));
+        if let Some((state, _)) = report
+            && (has_run || call.traits.is_script)
+            && !call.traits.is_read
+        {
+            self.counts.note(to, &sql);
+            if call.traits.may_change_schema {
+                let is_final = has_run && state == Some(TransactionState::None);
+                self.temporary.note(to, &sql, is_final);
+            }
         }
         let Some(conclusion) = call.settle(attempted) else {
-            return self.prepare_retry(call, to);
+            return (self.order).set_retrying(call.number, call.retry.is_in_doubt());
         };
         if let Some((state, transaction)) = report {
             (conclusion.state, conclusion.transaction) = (state, Some(transaction));
             self.record_settings(&sql, conclusion, is_in_doubt);
-        }
-    }
-
-    /// The session `lost` has ended without a result for the call.
-    fn prepare_retry(&mut self, call: &mut Call, lost: Destination) {
-        let is_in_doubt = call.retry.is_in_doubt();
-        self.order.set_retrying(call.number, is_in_doubt);
-        if is_in_doubt
-            && let Some(error) = self.temporary.error_for(lost, &call.sql)
-            && let Err(error) = call.prevent_rerun(error)
-        {
-            call.conclude(Err(error));
         }
     }
 

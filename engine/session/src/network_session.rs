@@ -22,7 +22,7 @@ pub use self::target::Target;
 pub(crate) use self::target::connect_error;
 use self::transport::OverSocket;
 use crate::calls::Calls;
-use crate::machine::{AfterLoss, Call, ClientMachine, LEADER_TIMEOUT, WriteId};
+use crate::machine::{AfterLoss, Call, ClientMachine, LEADER_TIMEOUT, TransactionStatus, WriteId};
 use crate::route::Route;
 use crate::scope::Scope;
 
@@ -98,6 +98,11 @@ impl NetworkSession {
     /// See [`Session::fail_after_loss`](crate::Session::fail_after_loss).
     pub fn fail_after_loss(&self, is_lost: bool) {
         self.calls.fail_until_end(is_lost);
+    }
+
+    /// Whether calls fail because their transaction has been lost.
+    pub fn is_aborted(&self) -> bool {
+        self.calls.transaction() == TransactionStatus::Aborted
     }
 
     /// A position that includes everything that the session has committed.

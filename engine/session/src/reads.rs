@@ -15,7 +15,7 @@ use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::starts_as_query;
 
 use crate::closures::Connection;
-use crate::machine::TransactionStatus;
+use crate::machine::{TransactionStatus, reads_counts};
 use crate::session::Session;
 use crate::workers::Mode;
 
@@ -45,7 +45,7 @@ impl Session {
     /// # Errors
     /// Those of [`Session::run`]. At a weaker level, also if this node's copy does not meet it.
     pub fn query(&self, level: ReadLevel, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
-        if let Need::Current(index) = self.need(level)? {
+        if let Need::Current(index) = self.need_of_query(level, sql)? {
             return match self.query_current_copy(index, sql, &parameters) {
                 Some(rows) => rows,
                 None => block_on(self.query_leader(sql, parameters, Mode::Blocking)),
@@ -70,7 +70,7 @@ impl Session {
         sql: &str,
         parameters: &[Value],
     ) -> Option<Result<RowBatch>> {
-        match self.need(level) {
+        match self.need_of_query(level, sql) {
             Ok(Need::Current(index)) => self.query_current_copy(index, sql, parameters),
             _ => Some(self.query(level, sql, parameters.to_vec())),
         }
@@ -86,7 +86,7 @@ impl Session {
         sql: &str,
         parameters: Vec<Value>,
     ) -> Result<RowBatch> {
-        if let Need::Current(index) = self.need(level)? {
+        if let Need::Current(index) = self.need_of_query(level, sql)? {
             return match self.query_current_copy_async(index, sql, &parameters).await {
                 Some(rows) => rows,
                 None => self.query_leader(sql, parameters, Mode::Async).await,
@@ -119,6 +119,16 @@ impl Session {
             ReadLevel::Local { .. } => Need::AsItIs,
             ReadLevel::Leader if shard.leadership().is_serving() => Need::AsItIs,
             _ => Need::Current(None),
+        })
+    }
+
+    /// Only the session has its temporary tables and its counts, whatever the level.
+    fn need_of_query(&self, level: ReadLevel, sql: &str) -> Result<Need> {
+        Ok(match self.need(level)? {
+            Need::AsItIs if self.calls.names_temporary_table(sql) || reads_counts(sql) => {
+                Need::Current(None)
+            }
+            need => need,
         })
     }
 
@@ -187,6 +197,7 @@ impl Session {
             false => self.remote.has_state(),
         };
         has_state
+            || self.calls.names_temporary_table(sql)
             || self.calls.transaction() != TransactionStatus::None
             || !self.scope.attached.is_empty()
             || !starts_as_query(sql)

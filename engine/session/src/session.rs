@@ -15,7 +15,9 @@ use self::transport::{LocalState, ViaNode};
 use crate::calls::Calls;
 use crate::changes::WatchedDatabase;
 use crate::local_session::LocalSession;
-use crate::machine::{AfterLoss, Call, ClientMachine, Failure, LEADER_TIMEOUT, WriteId};
+use crate::machine::{
+    AfterLoss, Call, ClientMachine, Failure, LEADER_TIMEOUT, TransactionStatus, WriteId,
+};
 use crate::remote_session::{RemoteSession, Upstream};
 use crate::route::{Route, Step};
 use crate::scope::Scope;
@@ -202,6 +204,11 @@ impl Session {
     /// `is_lost`: that applies already, because the session replaces one that had a transaction.
     pub fn fail_after_loss(&self, is_lost: bool) {
         self.calls.fail_until_end(is_lost);
+    }
+
+    /// Whether calls fail because their transaction has been lost.
+    pub fn is_aborted(&self) -> bool {
+        self.calls.transaction() == TransactionStatus::Aborted
     }
 
     /// A handle that cancels its statements.

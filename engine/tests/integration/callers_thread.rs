@@ -167,6 +167,13 @@ fn a_handle_reads_what_is_its_own() {
     database.execute(own, ()).unwrap();
     assert_eq!(one("SELECT count(*) FROM t"), 2);
     assert_eq!(one("INSERT INTO main.t (x) VALUES (3) RETURNING x"), 3);
+    for (sql, expected) in [
+        ("SELECT count(*) FROM t", 2),
+        ("SELECT last_insert_rowid()", 8),
+    ] {
+        let rows = database.query_with(ReadLevel::LOCAL, sql, ()).unwrap();
+        assert_eq!(rows.first().unwrap().get::<i64>(0).unwrap(), expected);
+    }
 }
 
 #[test]

@@ -175,6 +175,7 @@ def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
         db, idle = ringlite.connect(url), ringlite.connect(url)
         db.executescript("CREATE TABLE t (id); INSERT INTO t VALUES (1)")
         idle.execute("PRAGMA foreign_keys = OFF")
+        idle.executescript("CREATE TEMP TABLE u (id); INSERT INTO u VALUES (1)")
         ringlite.connect(url).close()
         db.execute("INSERT INTO t VALUES (2)")
         leader.kill()
@@ -185,6 +186,9 @@ def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
             db.execute("INSERT INTO t VALUES (4)")
         assert ids(idle) == ids(ringlite.connect(url)) == [1, 4]
         assert idle.execute("PRAGMA foreign_keys").fetchone() == (0,)
+        for needs_lost_state in ("DELETE FROM u", "SELECT last_insert_rowid()"):
+            with pytest.raises(ringlite.Error, match="was lost"):
+                idle.execute(needs_lost_state)
 
 
 def test_tls_and_users(tmp_path: Path) -> None:

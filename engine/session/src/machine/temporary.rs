@@ -1,83 +1,98 @@
-//! The temporary tables of a session. Another session does not have them, so a statement that is
-//! retried there could change a permanent table of the same name.
+//! The temporary tables of a session. The session that replaces it does not have them, so there the
+//! same statement could read or change a permanent table of the same name.
+
+use std::collections::BTreeMap;
 
 use ringlite_replica::Error;
 use ringlite_syntax::statement_text::statement_starts;
-use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use ringlite_syntax::temporary_tables::{Change, unqualified_names};
 use rusqlite::ffi;
 
 use super::call::Destination;
 
-/// The length of `CREATE VIRTUAL TABLE IF NOT EXISTS temp.name`.
-const HEAD_TOKENS_MAX: usize = 9;
-
-/// The names of the temporary tables and views that a session may have, in lower case.
+/// The names of the temporary tables and views that the caller may have created, in lower case,
+/// with their sessions.
 #[derive(Debug, Default)]
-pub(super) struct TemporaryNames {
-    session: Option<Destination>,
-    names: Vec<String>,
-}
+pub(crate) struct TemporaryNames(BTreeMap<String, Destination>);
 
 impl TemporaryNames {
-    /// Records statements that have reached a session.
-    pub(super) fn note(&mut self, session: Destination, sql: &str) {
-        for name in statement_starts(sql).filter_map(created_name) {
-            if self.session.replace(session) != Some(session) {
-                self.names.clear();
-            }
-            if !self.names.contains(&name) {
-                self.names.push(name);
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether these statements may name one of the tables.
+    pub(crate) fn are_named_in(&self, sql: &str) -> bool {
+        let mut names = statement_starts(sql).flat_map(unqualified_names);
+        names.any(|name| self.0.contains_key(&name))
+    }
+
+    /// Records statements that may have run in a session. `is_final`: all have run and committed.
+    pub(super) fn note(&mut self, session: Destination, sql: &str, is_final: bool) {
+        for change in statement_starts(sql).filter_map(Change::of) {
+            match change {
+                Change::Create(name) => drop(self.0.insert(name, session)),
+                Change::Rename { from, to } if self.0.contains_key(&from) => {
+                    self.0.insert(to, session);
+                }
+                Change::Drop { name, .. } if is_final => drop(self.0.remove(&name)),
+                _ => {}
             }
         }
     }
 
-    /// The error for statements that may need a temporary table of a lost session.
-    pub(super) fn error_for(&self, lost: Destination, sql: &str) -> Option<Error> {
-        let names = (self.session == Some(lost)).then_some(&self.names)?;
-        let name = tokens(sql).map(name_of).find(|name| names.contains(name))?;
+    /// The error for statements that name a temporary table of another session. It is reported
+    /// once for each table; afterwards the name has its meaning in the new session.
+    pub(super) fn report_loss(&mut self, session: Destination, sql: &str) -> Option<Error> {
+        if self.0.values().all(|own| *own == session) {
+            return None;
+        }
+        let mut take_lost = |name: &String| {
+            self.0.get(name).is_some_and(|own| *own != session) && self.0.remove(name).is_some()
+        };
+        let name = statement_starts(sql).find_map(|statement| match Change::of(statement) {
+            // These do not rely on the table.
+            Some(
+                Change::Create(name)
+                | Change::Drop {
+                    name,
+                    if_exists: true,
+                },
+            ) if take_lost(&name) => None,
+            _ => unqualified_names(statement).find(&mut take_lost),
+        })?;
         let what = format!(
-            "the connection to the leader was lost, and with it the temporary table {name}: \
-             create it again, and then repeat the statement"
+            "no such table: {name}: this temporary table was lost with the connection to the \
+             leader; create it again"
         );
-        Some(Error::misuse(ffi::SQLITE_ABORT, what))
-    }
-}
-
-fn name_of(token: &str) -> String {
-    unquoted(token).to_ascii_lowercase()
-}
-
-fn created_name(statement: &str) -> Option<String> {
-    let mut tokens = tokens(statement);
-    tokens.next().filter(|it| is_one_of(it, &["CREATE"]))?;
-    let head = tokens.take_while(|token| !is_one_of(token, &["(", ";", "AS", "USING"]));
-    match Vec::from_iter(head.take(HEAD_TOKENS_MAX))[..] {
-        [_, kind, ..] if is_one_of(kind, &["TRIGGER"]) => None,
-        [first, .., name] if is_one_of(first, &["TEMP", "TEMPORARY"]) => Some(name_of(name)),
-        [.., schema, ".", name] if name_of(schema) == "temp" => Some(name_of(name)),
-        _ => None,
+        Some(Error::misuse(ffi::SQLITE_ERROR, what))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
-
     use super::*;
 
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
-        #[test]
-        fn the_name_is_the_one_that_sqlite_creates(
-            sql in "create (TEMP |temporary |)(table|VIEW) (if not exists |)\
-                    (temp\\.|\"Temp\" \\. |)(a|Temp|\"b c\"|\\[As\\]|'d') as select 1",
-        ) {
-            let connection = rusqlite::Connection::open_in_memory().unwrap();
-            connection.execute_batch(&sql).unwrap();
-            let names = "SELECT max(lower(name)) FROM sqlite_temp_schema";
-            let created = connection.query_row(names, [], |row| row.get::<_, Option<String>>(0));
-            prop_assert_eq!(created_name(&sql), created.unwrap());
+    #[test]
+    fn only_a_statement_that_relies_on_a_lost_table_fails() {
+        let (old, new) = (Destination::Remote(1), Destination::Remote(2));
+        let before = "CREATE TEMP TABLE t (a); CREATE TEMP TABLE gone (a); DROP TABLE gone; \
+                      CREATE TEMP TABLE z (a); ALTER TABLE z RENAME TO renamed";
+        for (sql, fails) in [
+            ("SELECT 1; INSERT INTO \"T\" VALUES (1)", true),
+            ("DELETE FROM 't'", true),
+            ("DROP TABLE t", true),
+            ("SELECT * FROM renamed", true),
+            ("CREATE TEMP TABLE u AS SELECT * FROM t", true),
+            ("INSERT INTO gone VALUES ('t')", false),
+            ("SELECT * FROM main.t", false),
+            ("DROP TABLE IF EXISTS t", false),
+            ("CREATE TEMP TABLE t (a); DELETE FROM t", false),
+        ] {
+            let mut names = TemporaryNames::default();
+            names.note(old, before, true);
+            assert_eq!(names.report_loss(old, sql), None, "{sql}");
+            assert_eq!(names.report_loss(new, sql).is_some(), fails, "{sql}");
+            assert_eq!(names.report_loss(new, sql), None, "{sql}");
         }
     }
 }

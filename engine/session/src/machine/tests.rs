@@ -268,7 +268,17 @@ fn a_write_to_a_temporary_table_is_not_run_in_another_session() {
     }
     client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
     let error = client.result(&mut call).unwrap_err();
-    assert!(error.to_string().contains("temporary table t:"), "{error}");
+    assert!(error.to_string().contains("no such table: t:"), "{error}");
+}
+
+#[test]
+fn a_temporary_table_that_was_lost_between_two_calls_is_reported() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    (client.run("CREATE TEMP TABLE t (a)", Ok(Reply::Done), State::None)).unwrap();
+    client.reachable.0 = NEW;
+    let mut call = client.issue(INSERT);
+    let error = client.result(&mut call).unwrap_err();
+    assert!(error.to_string().contains("no such table: t:"), "{error}");
 }
 
 #[test]

@@ -63,8 +63,8 @@ pub(super) struct Traits {
     pub(super) only_ends: bool,
     /// Whether it may commit a transaction that an earlier call has begun.
     pub(super) commits: bool,
-    /// Whether it may have a `CREATE` statement.
-    pub(super) may_create: bool,
+    /// Whether it may create, rename or drop a table.
+    pub(super) may_change_schema: bool,
     pub(super) is_script: bool,
     pub(super) is_query: bool,
     pub(super) is_read: bool,
@@ -88,7 +88,8 @@ impl Traits {
             ends,
             only_ends: ends && !is_script,
             commits: controls && commits_open_transaction(sql),
-            may_create: is_script || is_one_of(first_keyword(sql), &["CREATE"]),
+            may_change_schema: is_script
+                || is_one_of(first_keyword(sql), &["CREATE", "ALTER", "DROP"]),
             is_script,
             is_query,
             is_read: is_query && is_single_read(sql),

@@ -82,6 +82,13 @@ impl Backend {
         }
     }
 
+    pub(crate) fn is_aborted(&self) -> bool {
+        match self {
+            Self::Embedded(database, _) => database.session().is_aborted(),
+            Self::Network(session) => session.is_aborted(),
+        }
+    }
+
     pub(crate) fn position(&mut self) -> Result<Position> {
         match self {
             Self::Embedded(database, _) => database.position(),

@@ -18,7 +18,7 @@ use ringlite_session::NetworkSession;
 
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};
-use crate::{Error, ErrorKind, Node, Result, Waiting};
+use crate::{Error, ErrorKind, Losses, Node, Result, Waiting};
 
 /// Borrowing the connection costs as much as two statements on the shard.
 const RUNS_BEFORE_BORROWING: u32 = 2;
@@ -37,6 +37,7 @@ pub struct Connection {
     backend: Backend,
     stream: Option<Stream>,
     interrupter: Interrupter,
+    losses: Losses,
     read_level: ReadLevel,
 }
 
@@ -106,6 +107,7 @@ impl Connection {
             backend,
             stream: None,
             interrupter,
+            losses: Losses::default(),
             read_level: ReadLevel::Linearizable,
         }
     }
@@ -141,6 +143,11 @@ impl Connection {
         self.interrupter.clone()
     }
 
+    /// Returns the counter with which waiting threads detect the loss of their transaction.
+    pub fn losses(&self) -> Losses {
+        self.losses.clone()
+    }
+
     /// Sets the consistency level for `SELECT` statements outside a transaction.
     pub fn set_read_level(&mut self, level: ReadLevel) {
         self.read_level = level;
@@ -171,6 +178,11 @@ impl Connection {
     /// Whether a transaction still needs a commit or rollback.
     pub fn in_transaction(&self) -> bool {
         self.backend.in_transaction() && self.stream != Some(Stream::InOwnTransaction)
+    }
+
+    /// Whether the transaction has been lost, so that statements fail until its end.
+    pub fn is_aborted(&self) -> bool {
+        self.backend.is_aborted()
     }
 
     /// Runs a statement that returns no rows.
@@ -339,7 +351,12 @@ impl Connection {
     ) -> Result<T> {
         self.end_stream(waiting);
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
-        self.send(ends, |backend| send(backend, waiting))
+        let (was_open, was_aborted) = (ends && self.in_transaction(), self.is_aborted());
+        let result = self.send(ends, |backend| send(backend, waiting));
+        if was_open && (was_aborted || result.is_err()) && !self.in_transaction() {
+            self.losses.add_one();
+        }
+        result
     }
 
     /// Makes a request. `ends`: it is a commit or rollback.

@@ -8,6 +8,7 @@ mod backend;
 mod connection;
 mod error;
 pub mod log;
+mod losses;
 mod node;
 mod process;
 mod settings;
@@ -15,6 +16,7 @@ mod waiting;
 
 pub use connection::{Connection, Interrupter};
 pub use error::{Error, ErrorKind, Result};
+pub use losses::Losses;
 pub use node::Node;
 pub use process::{OfProcess, check_process};
 pub use settings::Settings;

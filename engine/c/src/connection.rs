@@ -6,7 +6,7 @@ use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite::{ReadLevel, StatementText, Value as Stored};
-use ringlite_bindings::{Error, Interrupter, OfProcess, Result, Waiting};
+use ringlite_bindings::{Error, Interrupter, Losses, OfProcess, Result, Waiting};
 
 use crate::boundary::{self, call, items, make, non_null, text};
 use crate::node::Node;
@@ -44,11 +44,18 @@ pub struct Changes {
 
 /// The state that a connection shares with its statements, which may outlive it.
 #[derive(Debug)]
-pub(crate) struct Session(OfProcess<Mutex<Option<ringlite_bindings::Connection>>>);
+pub(crate) struct Session {
+    connection: OfProcess<Mutex<Option<ringlite_bindings::Connection>>>,
+    losses: Losses,
+}
 
 impl Session {
     fn lock(&self) -> Result<MutexGuard<'_, Option<ringlite_bindings::Connection>>> {
-        Ok(self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(self
+            .connection
+            .get()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn with<T>(
@@ -63,13 +70,25 @@ impl Session {
         }
     }
 
+    /// Like [`Session::with`], for work that belongs to the transaction that is open now, if any.
+    fn run<T>(
+        &self,
+        work: impl FnOnce(&mut ringlite_bindings::Connection, &mut Waiting) -> Result<T>,
+    ) -> Result<T> {
+        let losses = self.losses.count();
+        self.with(|session, waiting| {
+            self.losses.check(losses)?;
+            work(session, waiting)
+        })
+    }
+
     pub(crate) fn execute(
         &self,
         text: &StatementText,
         values: Vec<Stored>,
         changes: Option<&mut MaybeUninit<Changes>>,
     ) -> Result<()> {
-        let executed = self.with(|session, waiting| session.execute(text, values, waiting))?;
+        let executed = self.run(|session, waiting| session.execute(text, values, waiting))?;
         if let Some(changes) = changes {
             changes.write(Changes {
                 count: executed.changes,
@@ -80,7 +99,7 @@ impl Session {
     }
 
     pub(crate) fn query(&self, text: &StatementText, values: Vec<Stored>) -> Result<Rows> {
-        let rows = self.with(|session, waiting| session.query(text, values, waiting))?;
+        let rows = self.run(|session, waiting| session.query(text, values, waiting))?;
         Ok(rows.into())
     }
 }
@@ -120,7 +139,10 @@ pub unsafe extern "C" fn ringlite_open(
         let opened = ringlite_bindings::Connection::open(&non_null(node, "node")?.node, database)?;
         Ok(Connection {
             interrupter: OfProcess::new(opened.interrupter()),
-            session: Arc::new(Session(OfProcess::new(Mutex::new(Some(opened))))),
+            session: Arc::new(Session {
+                losses: opened.losses(),
+                connection: OfProcess::new(Mutex::new(Some(opened))),
+            }),
         })
     })
 }
@@ -182,7 +204,7 @@ pub unsafe extern "C" fn ringlite_execute_script(
     call(|| {
         // SAFETY: the header requires a valid string.
         let sql = unsafe { text(sql, "sql") }?;
-        session(connection)?.with(|session, waiting| session.execute_script(sql, waiting))
+        session(connection)?.run(|session, waiting| session.execute_script(sql, waiting))
     })
 }
 
@@ -198,7 +220,7 @@ pub extern "C" fn ringlite_begin(connection: Option<&Connection>) -> c_int {
 /// RINGLITE_CONSTRAINT, for a deferred foreign key, it is still open. Otherwise it has ended.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_commit(connection: Option<&Connection>) -> c_int {
-    call(|| session(connection)?.with(|session, waiting| session.commit(waiting)))
+    call(|| session(connection)?.run(|session, waiting| session.commit(waiting)))
 }
 
 /// Rolls back the transaction. Does nothing if there is none.

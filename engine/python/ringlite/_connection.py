@@ -142,6 +142,19 @@ class Connection:
             raise ProgrammingError("the connection is closed: open another one")
         return self._lock
 
+    @contextlib.contextmanager
+    def _turn_in_transaction(self) -> Iterator[None]:
+        """Holds the lock. Fails if another thread has ended a lost transaction during the wait."""
+        turn, losses = self._turn(), self._session.losses()
+        with turn:
+            self._session.check_losses(losses)
+            yield
+
+    def _is_aborted(self) -> bool:
+        """Whether the transaction has been lost, so that its statements and its commit fail."""
+        with self._turn():
+            return self._session.is_aborted()
+
     def _check_thread(self) -> None:
         check_not_in_callback()
         if self._thread not in (None, threading.get_ident()):
@@ -247,7 +260,7 @@ class Connection:
 
     def _query(self, sql: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
         """Runs the package's own SQL, without converters, factories or an implicit BEGIN."""
-        with self._turn():
+        with self._turn_in_transaction():
             return self._idle_session().query(_native.Statement(sql), parameters, True)[1]
 
     @property
@@ -310,7 +323,7 @@ class Connection:
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""
-        with self._turn():
+        with self._turn_in_transaction():
             if self._idle_session().in_transaction():
                 if self._trace:
                     self._trace.report("COMMIT")
@@ -411,7 +424,7 @@ class Connection:
             return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        with self._turn():
+        with self._turn() if kind else self._turn_in_transaction():
             try:
                 if kind is None:
                     self.commit()

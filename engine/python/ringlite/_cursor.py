@@ -1,8 +1,8 @@
 """Cursors, as specified by PEP 249."""
 
+import contextlib
 import functools
 import itertools
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -58,10 +58,10 @@ class Cursor:
         self._rows = _NO_ROWS
         self._rowcount = -1
 
-    def _turn(self) -> threading.RLock:
+    def _turn(self) -> contextlib.AbstractContextManager[None]:
         if self._is_closed:
             raise ProgrammingError(_CLOSED)
-        return self._connection._turn()
+        return self._connection._turn_in_transaction()
 
     @property
     def connection(self) -> "Connection":
@@ -87,12 +87,15 @@ class Cursor:
 
     def execute(self: AnyCursor, sql: str, parameters: Parameters = (), /) -> AnyCursor:
         """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
-        # Here and in _made_rows, _turn is inlined: a call is measurable in a point read.
+        # Here and in _made_rows, the turn is inlined: a call is measurable in a point read.
         if self._is_closed:
             raise ProgrammingError(_CLOSED)
         connection = self._connection
-        with connection._turn():
+        turn, session = connection._turn(), connection._session
+        losses = session.losses()
+        with turn:
             self._forget()
+            session.check_losses(losses)
             try:
                 statement = _statement(sql)
             except DatabaseError:
@@ -105,7 +108,7 @@ class Cursor:
                     raise
             if connection._has_only_read and statement.changes_rows:
                 connection._has_only_read = False
-            session, autocommit = connection._session, connection._autocommit
+            autocommit = connection._autocommit
             if connection._trace is not None:
                 connection._trace.statement(sql, statement.changes_rows and not autocommit)
             if connection._stream is not None:

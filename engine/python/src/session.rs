@@ -6,7 +6,7 @@ use std::sync::{Mutex, TryLockError};
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
 use ringlite::{Column, ReadLevel, StatementKind, StatementText};
-use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result, Waiting};
+use ringlite_bindings::{Connection, Error, Interrupter, Losses, OfProcess, Result, Waiting};
 
 use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;
@@ -51,6 +51,7 @@ impl Statement {
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Session {
     shared: OfProcess<(Interrupter, Mutex<Option<Connection>>)>,
+    losses: Losses,
     /// The level that it was opened with.
     read_level: ReadLevel,
 }
@@ -58,8 +59,10 @@ pub(crate) struct Session {
 impl Session {
     fn with_connection(mut connection: Connection, read_level: ReadLevel, has_node: bool) -> Self {
         connection.set_read_level(read_level);
+        let losses = connection.losses();
         let shared = (connection.interrupter(), Mutex::new(Some(connection)));
         Self {
+            losses,
             read_level,
             shared: match has_node {
                 true => OfProcess::new(shared),
@@ -282,6 +285,19 @@ impl Session {
     fn in_transaction(&self, py: Python<'_>) -> PyResult<bool> {
         let is_open = self.with(|connection| Ok(connection.in_transaction()));
         is_open.map_err(|error| to_exception(py, error))
+    }
+
+    fn is_aborted(&self, py: Python<'_>) -> PyResult<bool> {
+        let is_aborted = self.with(|connection| Ok(connection.is_aborted()));
+        is_aborted.map_err(|error| to_exception(py, error))
+    }
+
+    fn losses(&self) -> u64 {
+        self.losses.count()
+    }
+
+    fn check_losses(&self, py: Python<'_>, count: u64) -> PyResult<()> {
+        (self.losses.check(count)).map_err(|error| to_exception(py, error))
     }
 
     /// Whether a thread is within one of its calls.

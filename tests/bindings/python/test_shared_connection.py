@@ -1,0 +1,28 @@
+"""Threads that share a connection and its transaction."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import ringlite
+from conftest import Connect, ids
+
+
+def test_calls_that_wait_during_a_loss_and_its_rollback_fail(connect: Connect) -> None:
+    db = connect(autocommit=True)
+    db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+    db.begin()
+    with ThreadPoolExecutor() as pool:
+        with db._lock:
+            waiting = [pool.submit(db.execute, "INSERT INTO t VALUES (2)"), pool.submit(db.commit)]
+            while not all(call.running() for call in waiting):
+                time.sleep(0.01)
+            # Long enough for both to reach the lock.
+            time.sleep(0.5)
+            with pytest.raises(ringlite.IntegrityError):
+                db.execute("INSERT OR ROLLBACK INTO t VALUES (1), (1)")
+            db.rollback()
+        for call in waiting:
+            assert isinstance(call.exception(), ringlite.RetryableError)
+    db.execute("INSERT INTO t VALUES (3)")
+    assert ids(db) == [3]

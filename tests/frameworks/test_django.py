@@ -171,7 +171,7 @@ def test_concurrent_transactions_do_not_conflict(choice: Choice) -> None:
 
 @pytest.mark.usefixtures("choice")
 def test_a_failover_aborts_the_whole_transaction(cluster: Cluster) -> None:
-    with pytest.raises(transaction.TransactionManagementError), transaction.atomic():
+    with pytest.raises(OperationalError), transaction.atomic():
         add("lost")
         with (
             pytest.raises(OperationalError) as raised,
@@ -181,6 +181,13 @@ def test_a_failover_aborts_the_whole_transaction(cluster: Cluster) -> None:
             add("failed")
         assert isinstance(raised.value.__cause__, ringlite.RetryableError)
         add("after the ignored error")
+    # The outer block fails even if it has no further statement.
+    with pytest.raises(OperationalError), transaction.atomic():
+        add("lost")
+        with pytest.raises(KeyError), transaction.atomic():
+            with cluster.leader_killed():
+                pass
+            raise KeyError
     add("retried")
     assert texts() == ["Tea", "retried"]
 

@@ -4,6 +4,7 @@ import decimal
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import OperationalError
 from django.db.backends.sqlite3 import base as sqlite
 from django.utils.asyncio import async_unsafe
 from django.utils.dateparse import parse_date, parse_datetime, parse_time
@@ -38,6 +39,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     creation_class = DatabaseCreation  # type: ignore[assignment]
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
+    _lost_savepoint: str | None = None
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
         # The test runner and dbshell also read NAME.
@@ -78,6 +80,20 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not self.connection.in_transaction:
             self.connection.begin()
         super()._savepoint(sid)  # type: ignore[misc]
+
+    # If a rollback to a savepoint fails, Django rolls the outer block back without an error. After
+    # the loss of a transaction, its next statement or its commit must raise one instead.
+    def _savepoint_rollback(self, sid: str) -> None:
+        try:
+            super()._savepoint_rollback(sid)  # type: ignore[misc]
+        except OperationalError:
+            if not self.connection._is_aborted():
+                raise
+            self._lost_savepoint = sid
+
+    def _savepoint_commit(self, sid: str) -> None:
+        if sid != self._lost_savepoint or not self.connection._is_aborted():
+            super()._savepoint_commit(sid)  # type: ignore[misc]
 
     # Django relies on PRAGMA foreign_keys having no effect within a transaction, as in SQLite.
     # Here it would outlast the transaction, and stay off after a failure.

@@ -293,6 +293,17 @@ def test_a_failover_aborts_the_transaction_but_keeps_the_connection(
     assert ids(engine) == [4]
 
 
+def test_a_pool_attaches_again_after_a_failover(cluster: Cluster, database: str) -> None:
+    ringlite.connect(cluster.url(f"{database}.other")).execute("CREATE TABLE elsewhere (a)")
+    engine = sa.create_engine(cluster.url(database))
+    attach = f"ATTACH '{database}.other' AS other"
+    sa.event.listen(engine, "connect", lambda driver, _: driver.execute(attach))
+    engine.connect().close()
+    with cluster.leader_killed(), engine.connect() as connection:
+        assert connection.exec_driver_sql("SELECT * FROM elsewhere").all() == []
+    engine.dispose()
+
+
 def test_a_closed_connection_is_replaced(engine: sa.Engine) -> None:
     with engine.connect() as connection:
         with pytest.raises(exc.ProgrammingError) as raised:

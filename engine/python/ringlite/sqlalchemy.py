@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, cast
 from urllib.parse import quote, urlencode
 
-from sqlalchemy import URL, QueuePool, exc, util
+from sqlalchemy import URL, Engine, QueuePool, event, exc, util
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 
 import ringlite
@@ -40,6 +40,8 @@ _OUTSIDE_TRANSACTIONS = _FAIL_IN_TRANSACTIONS | {"ATTACH", "COMMIT", "END", "ROL
 
 # SQLITE_NOTFOUND and SQLITE_CANTOPEN: the database was dropped, or replaced by a restore.
 _DATABASE_GONE = (12, 14)
+# The key of a pooled connection's attached databases, as of its first use.
+_ATTACHED = "ringlite_attached"
 
 
 class RingliteExecutionContext(SQLiteExecutionContext):
@@ -67,6 +69,10 @@ class RingliteDialect(SQLiteDialect):
     @classmethod
     def get_pool_class(cls, url: URL) -> type[QueuePool]:
         return QueuePool
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        event.listen(engine, "checkout", _check_attached)
 
     def retrieve_dbapi_version(self, dbapi: Any) -> Any:
         # The type and this method are new in SQLAlchemy 2.1.
@@ -161,6 +167,19 @@ class RingliteDialect(SQLiteDialect):
         if isinstance(e, ringlite.OperationalError):
             return isinstance(e, ringlite.StoppedError) or e.sqlite_errorcode in _DATABASE_GONE
         return False
+
+
+def _check_attached(connection: ringlite.Connection, record: Any, _proxy: Any) -> None:
+    """Replaces a connection that has lost the databases that a connect event has attached."""
+    expected = record.info.get(_ATTACHED)
+    if expected == set():
+        return
+    try:
+        attached = {row[1] for row in connection._query("PRAGMA database_list")} - {"main", "temp"}
+    except ringlite.Error as error:
+        raise exc.DisconnectionError(str(error)) from error
+    if record.info.setdefault(_ATTACHED, attached) - attached:
+        raise exc.DisconnectionError("the connection has lost its attached databases")
 
 
 def _level_name(text: str) -> str:

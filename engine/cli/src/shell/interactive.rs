@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::stdin,
+    mem::take,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -11,6 +12,7 @@ use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
 use ringlite_syntax::{nesting::Nesting, script::Script};
 use rustix::termios::{QueueSelector, tcflush};
+use rustyline::config::Configurer as _;
 use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
 
 use super::{
@@ -96,14 +98,24 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
         if script.is_pending() {
             entry.push('\n');
         } else {
-            let _ = editor.add_history_entry(std::mem::take(&mut entry));
+            let _ = editor.add_history_entry(take(&mut entry));
         }
-        run_line(shell, &statements);
+        if run_line(shell, &statements) == Line::LostTransaction {
+            discard_typed_ahead(editor)?;
+        }
     }
 }
 
+/// The outcome of a line.
+#[derive(PartialEq, Eq)]
+enum Line {
+    Ended,
+    /// The next line was meant for a transaction that is not open.
+    LostTransaction,
+}
+
 /// Runs statements until one fails. Those after it rely on its success.
-fn run_line(shell: &mut Shell, statements: &[String]) {
+fn run_line(shell: &mut Shell, statements: &[String]) -> Line {
     for (number, statement) in statements.iter().enumerate() {
         let mut expected = match shell.session.in_transaction() {
             true => Nesting::begun(),
@@ -112,21 +124,26 @@ fn run_line(shell: &mut Shell, statements: &[String]) {
         if !run_statement(shell, statement) {
             (statements[number..].iter()).for_each(|skipped| expected.follow(skipped));
             if expected.is_open() && !shell.session.in_transaction() {
-                discard_typed_ahead();
+                return Line::LostTransaction;
             }
-            return;
+            break;
         }
     }
+    Line::Ended
 }
 
-/// Lines that were typed or pasted before the user saw the transaction fail would autocommit.
-fn discard_typed_ahead() {
-    let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
-    if tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input {
+/// Lines that were typed or pasted before the user saw the transaction fail would autocommit. They
+/// are in the terminal, or in the editor's buffer, which only a new editor lacks.
+fn discard_typed_ahead(editor: &mut Editor) -> Result<(), ShellError> {
+    let (config, history) = (editor.config_mut().clone(), take(editor.history_mut()));
+    *editor = Editor::with_history(config, history).map_err(ShellError::Terminal)?;
+    // Without a terminal there is nothing to discard.
+    if tcflush(stdin(), QueueSelector::IFlush).is_ok() {
         report(format_args!(
-            "no transaction is open, so the lines that were entered meanwhile have not run"
+            "no transaction is open, so any lines that were entered meanwhile have not run"
         ));
     }
+    Ok(())
 }
 
 /// The command that a line is. The words by which people look for help or the way out are no SQL.

@@ -27,13 +27,25 @@ fn a_new_database_is_reported_once() {
 }
 
 #[test]
+fn lines_that_arrive_together_all_run() {
+    let desk = Desk::new();
+    let mut shell = Terminal::start(desk.command("exec $R shell $A"));
+    shell.enter("SELECT 1;");
+    shell.press("SELECT 2;\rSELECT 40 + 2;\r-- next");
+    shell.wait_for(|line| line.ends_with("-- next"));
+    assert!(shell.text().contains("42"), "{}", shell.text());
+}
+
+#[test]
 fn a_line_that_is_typed_before_its_transaction_fails_does_not_autocommit() {
     let desk = Desk::new();
     desk.script("CREATE TABLE t (a)").succeeded();
     let mut shell = Terminal::start(desk.command("exec $R shell $A"));
     shell.enter("BEGIN IMMEDIATE;");
     let endless = "WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n";
-    shell.press(&format!("INSERT INTO t {endless};\r"));
+    shell.press(&format!(
+        "INSERT INTO t {endless};\rINSERT INTO t VALUES (0);\r"
+    ));
     wait_until("the statement", || {
         let work = desk.node.client().unwrap().status().unwrap()["long_work"].take();
         work.get(0).map(drop).ok_or_else(|| work.to_string())

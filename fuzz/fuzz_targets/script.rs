@@ -12,7 +12,7 @@ fuzz_target!(|bytes: &[u8]| {
     for statement in ringlite_syntax::statement_text::statement_texts(&sql) {
         ringlite_syntax::statement_text::calls_function(statement, &["changes"]);
         drop(ringlite_syntax::temporary_tables::Change::of(statement));
-        ringlite_syntax::temporary_tables::unqualified_names(statement).for_each(drop);
+        ringlite_syntax::temporary_tables::table_names(statement).for_each(drop);
     }
     let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));

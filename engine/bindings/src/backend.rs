@@ -47,10 +47,10 @@ impl Backend {
     pub(crate) fn fork(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
         match self {
             Self::Embedded(database, node) => {
-                let session = database.session().fork_with(adjust);
+                let session = database.session().successor(adjust);
                 Self::Embedded(session.into(), node.clone())
             }
-            Self::Network(session) => Self::Network(session.fork_with(adjust).into()),
+            Self::Network(session) => Self::Network(session.successor(adjust).into()),
         }
     }
 

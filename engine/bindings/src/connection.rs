@@ -15,6 +15,8 @@ use ringlite::{Position, ReadLevel, Rows, StatementKind, StatementText, Value};
 use ringlite_node::shard;
 use ringlite_replica::request::{Executed, SessionOptions, Work};
 use ringlite_session::NetworkSession;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::is_one_of;
 
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};
@@ -38,6 +40,9 @@ pub struct Connection {
     stream: Option<Stream>,
     interrupter: Interrupter,
     losses: Losses,
+    /// Whether the open transaction ends within the current call, so that no other thread is in it.
+    is_private: bool,
+    has_attached: bool,
     read_level: ReadLevel,
 }
 
@@ -108,6 +113,8 @@ impl Connection {
             stream: None,
             interrupter,
             losses: Losses::default(),
+            is_private: false,
+            has_attached: false,
             read_level: ReadLevel::Linearizable,
         }
     }
@@ -133,7 +140,7 @@ impl Connection {
 
     /// Ends the session and its transaction, and continues in a new one with the same PRAGMAs.
     fn replace_session(&mut self, adjust: impl FnOnce(&mut SessionOptions)) {
-        self.backend = self.backend.fork(adjust);
+        (self.backend, self.is_private) = (self.backend.fork(adjust), false);
         self.backend.fail_after_loss(false);
         *self.interrupter.statement() = Some(self.backend.interrupt());
     }
@@ -183,6 +190,16 @@ impl Connection {
     /// Whether the transaction has been lost, so that statements fail until its end.
     pub fn is_aborted(&self) -> bool {
         self.backend.is_aborted()
+    }
+
+    /// Declares that the caller ends the open transaction before it lets another thread in.
+    pub fn make_transaction_private(&mut self) {
+        self.is_private = self.in_transaction();
+    }
+
+    /// Whether it has ever run an `ATTACH`.
+    pub fn has_attached(&self) -> bool {
+        self.has_attached
     }
 
     /// Runs a statement that returns no rows.
@@ -278,12 +295,14 @@ impl Connection {
             let text = text?;
             self.query(&text, Vec::new(), waiting)?;
             is_callers_transaction &= self.in_transaction();
+            self.is_private = !is_callers_transaction && self.in_transaction();
             may_have_committed |= !self.in_transaction() && text.kind() != StatementKind::Select;
             Ok(())
         });
         if ran.is_err() && !is_callers_transaction {
             self.rollback(waiting);
         }
+        self.is_private = false;
         ran.map_err(|error| match error.kind {
             ErrorKind::Retry if may_have_committed => Error {
                 message: format!(
@@ -353,9 +372,14 @@ impl Connection {
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
         let (was_open, was_aborted) = (ends && self.in_transaction(), self.is_aborted());
         let result = self.send(ends, |backend| send(backend, waiting));
-        if was_open && (was_aborted || result.is_err()) && !self.in_transaction() {
-            self.losses.add_one();
+        if was_open && !self.in_transaction() {
+            let is_shared = !std::mem::take(&mut self.is_private);
+            if is_shared && (was_aborted || result.is_err()) {
+                self.losses.add_one();
+            }
         }
+        self.has_attached |= text.kind() == StatementKind::Other
+            && is_one_of(first_keyword(text.sql()), &["ATTACH"]);
         result
     }
 

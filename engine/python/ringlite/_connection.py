@@ -155,6 +155,13 @@ class Connection:
         with self._turn():
             return self._session.is_aborted()
 
+    def _attached(self) -> set[str]:
+        """The aliases of the attached databases. Without an ATTACH this needs no request."""
+        with self._turn():
+            if not self._session.has_attached():
+                return set()
+            return {row[1] for row in self._query("PRAGMA database_list")} - {"main", "temp"}
+
     def _check_thread(self) -> None:
         check_not_in_callback()
         if self._thread not in (None, threading.get_ident()):

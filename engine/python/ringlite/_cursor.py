@@ -183,6 +183,7 @@ class Cursor:
             if autocommit and not connection.in_transaction:
                 with connection:
                     connection.begin()
+                    session.make_transaction_private()
                     changes = session.execute_many(statement, parameters, autocommit)
             else:
                 changes = session.execute_many(statement, parameters, autocommit)

@@ -171,13 +171,11 @@ class RingliteDialect(SQLiteDialect):
 
 def _check_attached(connection: ringlite.Connection, record: Any, _proxy: Any) -> None:
     """Replaces a connection that has lost the databases that a connect event has attached."""
-    expected = record.info.get(_ATTACHED)
-    if expected == set():
-        return
     try:
-        attached = {row[1] for row in connection._query("PRAGMA database_list")} - {"main", "temp"}
-    except ringlite.Error as error:
-        raise exc.DisconnectionError(str(error)) from error
+        attached = connection._attached()
+    except ringlite.Error:
+        # Its first statement reports the cause.
+        return
     if record.info.setdefault(_ATTACHED, attached) - attached:
         raise exc.DisconnectionError("the connection has lost its attached databases")
 

@@ -292,6 +292,19 @@ impl Session {
         is_aborted.map_err(|error| to_exception(py, error))
     }
 
+    fn has_attached(&self, py: Python<'_>) -> PyResult<bool> {
+        let has_attached = self.with(|connection| Ok(connection.has_attached()));
+        has_attached.map_err(|error| to_exception(py, error))
+    }
+
+    fn make_transaction_private(&self, py: Python<'_>) -> PyResult<()> {
+        let made = self.with(|connection| {
+            connection.make_transaction_private();
+            Ok(())
+        });
+        made.map_err(|error| to_exception(py, error))
+    }
+
     fn losses(&self) -> u64 {
         self.losses.count()
     }

@@ -97,7 +97,10 @@ impl Calls {
         let State { machine, waiting } = &mut *state;
         (self.transaction).store(machine.transaction() as u8, Ordering::Release);
         (self.has_settings).store(*machine.settings() != Settings::NONE, Ordering::Release);
-        (self.has_temporary_tables).store(!machine.temporary().is_empty(), Ordering::Release);
+        (self.has_temporary_tables).store(
+            machine.private_state.has_temporary_objects(),
+            Ordering::Release,
+        );
         let woken = machine.take_woken().into_iter();
         let woken = Vec::from_iter(woken.filter_map(|number| waiting.remove(&number)));
         drop(state);
@@ -112,10 +115,16 @@ impl Calls {
         }
     }
 
+    /// Makes calls fail that need the private state of `other`, whose session this one replaces.
+    pub(crate) fn replace(&self, other: &Self) {
+        let lost = other.with(|machine| machine.private_state.as_lost());
+        self.with(|machine| machine.private_state = lost);
+    }
+
     /// Whether the statements may name a temporary table, including one that has been lost.
     pub(crate) fn names_temporary_table(&self, sql: &str) -> bool {
         self.has_temporary_tables.load(Ordering::Acquire)
-            && lock(&self.state).machine.temporary().are_named_in(sql)
+            && lock(&self.state).machine.private_state.is_needed_by(sql)
     }
 
     /// See [`ClientMachine::settings_for_transaction`].

@@ -67,6 +67,16 @@ impl ClientSession {
         self.calls.in_transaction(|| self.wire.in_transaction())
     }
 
+    /// Announces writes that the next [`ClientSession::run`] sends without naming them.
+    ///
+    /// # Errors
+    /// They need a temporary table or a count of an earlier connection.
+    pub fn declare_writes(&mut self, sql: &str) -> Result<(), ClientError> {
+        let session = Destination::Remote(self.generation);
+        let declared = (self.calls).with(|machine| machine.declare_writes(session, sql));
+        declared.map_err(|error| rejection(&error))
+    }
+
     /// Calls `send`, which runs the statements `sql` on `client`.
     ///
     /// # Errors
@@ -88,10 +98,11 @@ impl ClientSession {
         };
         let call = Call::new(&work, false).with_retry(Retry::new(Duration::ZERO, WriteId::None));
         let result = block_on(self.calls.run(&mut attempt, &work, call));
-        let error = match attempt.response {
-            Some(Ok(response)) => return Ok(response),
-            Some(Err(error)) => error,
-            None => ClientError::NotConnected {
+        let error = match (attempt.response, &result) {
+            (Some(Ok(response)), _) => return Ok(response),
+            (Some(Err(error)), _) => error,
+            (None, Err(error @ Error::Misuse { .. })) => rejection(error),
+            (None, _) => ClientError::NotConnected {
                 address: client.address().to_owned(),
             },
         };
@@ -101,6 +112,14 @@ impl ClientSession {
             Err(Error::NotLeader { .. }) => RequestFailure::NotExecuted(error),
             _ => RequestFailure::Failed(error),
         })
+    }
+}
+
+/// An error of the machine itself.
+fn rejection(error: &Error) -> ClientError {
+    ClientError::Failure {
+        code: error.code().unsigned_abs().into(),
+        message: error.to_string(),
     }
 }
 

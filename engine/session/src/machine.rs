@@ -13,12 +13,12 @@
 //! has been lost. An error that only a dropped call has received therefore changes nothing.
 
 mod call;
-mod counts;
+mod destination;
 mod failure;
 mod order;
+mod private_state;
 mod retry;
 mod settings;
-mod temporary;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -31,16 +31,15 @@ use ringlite_replica::{Error, Result};
 use ringlite_sql::settings::Settings;
 use rusqlite::ffi;
 
-pub use self::call::{Action, Call, Delivery, Destination, Dispatch};
+pub use self::call::{Action, Call, Delivery, Dispatch};
 use self::call::{Conclusion, FollowUp, Stage};
-use self::counts::Counts;
-pub(crate) use self::counts::reads_counts;
+pub use self::destination::Destination;
 pub use self::failure::{Attempted, Failure};
 use self::order::{CallOrder, Follows};
+pub(crate) use self::private_state::{PrivateState, reads_counts};
 use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
 pub use self::settings::{RecordedSettings, only_disables_foreign_keys};
-use self::temporary::TemporaryNames;
 pub use self::transaction::{AfterLoss, TransactionStatus};
 use self::transaction::{Member, Transaction, View};
 
@@ -69,8 +68,9 @@ pub struct ClientMachine {
     view: View,
     after_loss: AfterLoss,
     settings: RecordedSettings,
-    temporary: TemporaryNames,
-    counts: Counts,
+    pub(crate) private_state: PrivateState,
+    /// Whether the lost transaction may have committed.
+    is_outcome_unknown: bool,
     /// The calls below this number are interrupted.
     interrupted_below: u64,
 }
@@ -95,9 +95,18 @@ impl ClientMachine {
         self.settings.for_transaction()
     }
 
-    /// The temporary tables that its calls have created.
-    pub(crate) fn temporary(&self) -> &TemporaryNames {
-        &self.temporary
+    /// Checks and records writes that a call sends without its text, which would be slow to
+    /// classify.
+    ///
+    /// # Errors
+    /// They need state of an earlier session.
+    pub(crate) fn declare_writes(&mut self, to: Destination, sql: &str) -> Result<()> {
+        if let Some(lost) = self.private_state.find_loss(to, sql) {
+            self.private_state.forget(&lost);
+            return Err(lost.error());
+        }
+        self.private_state.note_counts(to, sql, None);
+        Ok(())
     }
 
     /// The transaction, as the caller has seen it.
@@ -122,7 +131,7 @@ impl ClientMachine {
 
     /// Records that the caller has learned of its transaction's loss, other than from a call.
     pub fn lose_transaction(&mut self) {
-        self.view = self.after_loss.view();
+        (self.view, self.is_outcome_unknown) = (self.after_loss.view(), false);
     }
 
     /// Lets calls run again after a loss.
@@ -293,7 +302,10 @@ impl ClientMachine {
                 return Ok(Action::Return(self.finish(call)));
             }
         }
-        Err(transaction_aborted())
+        Err(match self.is_outcome_unknown {
+            true => Error::OutcomeUnknown,
+            false => transaction_aborted(),
+        })
     }
 
     fn dispatch(
@@ -302,8 +314,8 @@ impl ClientMachine {
         to: Destination,
         member: Option<Member>,
     ) -> Result<Action> {
-        let lost_table = self.temporary.report_loss(to, &call.sql);
-        if let Some(error) = lost_table.or_else(|| self.counts.report_loss(to, &call.sql)) {
+        if let Some(lost) = self.private_state.find_loss(to, &call.sql) {
+            let error = call.lost_state.insert(lost).error();
             call.prevent_rerun(error)?;
         }
         call.has_connected = false;
@@ -366,16 +378,8 @@ impl ClientMachine {
         call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
         let sql = call.sql.clone();
-        let has_run = matches!(&attempted, Ok(reply) if !matches!(reply, Reply::NotCommitted));
-        if let Some((state, _)) = report
-            && (has_run || call.traits.is_script)
-            && !call.traits.is_read
-        {
-            self.counts.note(to, &sql);
-            if call.traits.may_change_schema {
-                let is_final = has_run && state == Some(TransactionState::None);
-                self.temporary.note(to, &sql, is_final);
-            }
+        if let Some((state, _)) = report {
+            self.record_private_state(call, to, attempted.as_ref().ok(), state);
         }
         let Some(conclusion) = call.settle(attempted) else {
             return (self.order).set_retrying(call.number, call.retry.is_in_doubt());
@@ -383,6 +387,32 @@ impl ClientMachine {
         if let Some((state, transaction)) = report {
             (conclusion.state, conclusion.transaction) = (state, Some(transaction));
             self.record_settings(&sql, conclusion, is_in_doubt);
+        }
+    }
+
+    /// `reply` is `None` after an error, before which a script may have run statements.
+    fn record_private_state(
+        &mut self,
+        call: &Call,
+        session: Destination,
+        reply: Option<&Reply>,
+        transaction: Option<TransactionState>,
+    ) {
+        let (state, traits) = (&mut self.private_state, call.traits);
+        let has_run = reply.is_some_and(|reply| !matches!(reply, Reply::NotCommitted));
+        if (has_run || traits.is_script) && !traits.is_read {
+            let rowid = match reply {
+                Some(Reply::Executed(executed)) => Some(executed.last_insert_rowid),
+                _ => None,
+            };
+            state.note_counts(session, &call.sql, rowid);
+            if traits.may_change_schema {
+                state.note_schema(session, &call.sql);
+            }
+        }
+        if transaction == Some(TransactionState::None) {
+            let rolls_back = traits.ends && !traits.may_commit_transaction;
+            state.end_transaction(session, has_run && !rolls_back);
         }
     }
 
@@ -444,6 +474,11 @@ impl ClientMachine {
             unreachable!("the call has a result");
         };
         let result = call.explain(conclusion.result);
+        if let Some(lost) = call.lost_state.take()
+            && result.as_ref().is_err_and(|error| *error == lost.error())
+        {
+            self.private_state.forget(&lost);
+        }
         let is_member = call.member.is_some();
         let state = match conclusion.state {
             None if is_member && call.has_lost_transaction => Some(TransactionState::None),
@@ -480,6 +515,7 @@ impl ClientMachine {
     /// issued in it, and that have not been sent, will not be.
     fn lose(&mut self, call: &Call, error: &Error) {
         self.lose_transaction();
+        self.is_outcome_unknown = matches!(error, Error::OutcomeUnknown);
         if !mutation!(UnsentCallOutlivesTransaction) {
             self.order.cancel_rest_of_transaction(
                 call.number,

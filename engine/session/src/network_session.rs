@@ -71,10 +71,12 @@ impl NetworkSession {
         Self { calls, transport }
     }
 
-    /// A new session with this one's PRAGMAs and options, which `adjust` may change.
+    /// See [`Session::successor`](crate::Session::successor).
     #[must_use]
-    pub fn fork_with(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
-        Self::new(self.transport.fork_with(adjust), self.calls.settings())
+    pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        let next = Self::new(self.transport.fork_with(adjust), self.calls.settings());
+        next.calls.replace(&self.calls);
+        next
     }
 
     /// Its cluster and database.

@@ -162,6 +162,15 @@ impl Session {
         self.derive(options, self.calls.settings(), &[])
     }
 
+    /// Like [`Session::fork_with`], for a session that takes this one's place. Its calls fail if
+    /// they need this one's temporary tables or counts.
+    #[must_use]
+    pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        let next = self.fork_with(adjust);
+        next.calls.replace(&self.calls);
+        next
+    }
+
     /// Whether this node is the leader of its database.
     pub fn is_on_leader(&self) -> bool {
         self.shard().leadership().is_serving()

@@ -65,7 +65,7 @@ pub fn calls_function(sql: &str, names: &[&str]) -> bool {
         && tokens(sql).any(|token| {
             let [name, open] = last;
             last = [open, token];
-            (open, token) == ("(", ")") && is_one_of(name, names)
+            (open, token) == ("(", ")") && is_one_of(&unquoted(name), names)
         })
 }
 
@@ -104,6 +104,13 @@ pub fn is_single_query(sql: &str) -> bool {
 pub fn is_single_read(sql: &str) -> bool {
     let may_write = || tokens(sql).any(|at| is_one_of(at, &["INSERT", "UPDATE", "DELETE", "INTO"]));
     is_single_query(sql) && !(is_one_of(first_keyword(sql), &["WITH"]) && may_write())
+}
+
+/// Whether the text of one statement is an `INSERT` or a `REPLACE`.
+pub fn inserts_rows(statement: &str) -> bool {
+    let keyword = first_keyword(statement);
+    let has_into = || tokens(statement).any(|token| is_one_of(token, &["INTO"]));
+    is_one_of(keyword, &["INSERT", "REPLACE"]) || is_one_of(keyword, &["WITH"]) && has_into()
 }
 
 /// Whether these statements may commit a transaction that has begun before them.

@@ -1,72 +1,117 @@
-//! The temporary tables that a statement creates or may name, judging by its text.
+//! The temporary objects that a statement creates or may name, judging by its text. All names are
+//! in lower case.
 
 use crate::tokens::{is_one_of, tokens, unquoted};
 
-/// The length of `CREATE VIRTUAL TABLE IF NOT EXISTS temp.name`.
-const HEAD_TOKENS_MAX: usize = 9;
+/// Enough for the head of a trigger on a few columns.
+const HEAD_TOKENS_MAX: usize = 64;
 
-/// The effect of a statement on the temporary tables. Names are in lower case.
+/// A temporary table or view, or a temporary trigger on any table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// The name of the table or view.
+    pub table: String,
+    /// The name of the trigger.
+    pub trigger: Option<String>,
+}
+
+impl Object {
+    fn table(name: &str) -> Self {
+        Self {
+            table: name_of(name),
+            trigger: None,
+        }
+    }
+}
+
+/// The effect of a statement on the temporary objects.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It creates a temporary table or view.
-    Create(String),
+    /// It creates one.
+    Create(Object),
     /// It renames a table, which may be temporary.
     Rename {
-        /// The old name.
-        from: String,
-        /// The new name.
-        to: String,
+        /// The table with its old name.
+        from: Object,
+        /// The table with its new name.
+        to: Object,
     },
-    /// It drops an object, which may be temporary.
-    Drop {
-        /// Its name.
-        name: String,
-        /// Whether the statement succeeds without it.
-        if_exists: bool,
-    },
+    /// It drops a table or view, which may be temporary.
+    DropTable(String),
+    /// It drops a trigger, which may be temporary.
+    DropTrigger(String),
 }
 
 impl Change {
     /// That of the first statement.
     pub fn of(statement: &str) -> Option<Self> {
-        let is = |token: &str, keyword| is_one_of(token, &[keyword]);
-        let head = tokens(statement).take_while(|it| !is_one_of(it, &["(", ";", "AS", "USING"]));
+        let mut tokens = tokens(statement);
+        let verb = (tokens.next()).filter(|it| is_one_of(it, &["CREATE", "DROP", "ALTER"]))?;
+        let ends = ["(", ";", "AS", "USING", "FOR", "WHEN", "BEGIN"];
+        let head = tokens.take_while(|token| !is_one_of(token, &ends));
         let head = Vec::from_iter(head.take(HEAD_TOKENS_MAX));
-        let (&verb, rest) = head.split_first()?;
-        let is_in_temp = |words: &[&str]| match *words {
-            [.., schema, ".", _] => Some(name_of(schema) == "temp"),
-            _ => None,
-        };
-        match *rest {
-            [first, second, ..] if is(first, "TRIGGER") || is(second, "TRIGGER") => None,
-            [first, .., name] if is(verb, "CREATE") => {
-                let is_temporary = is_one_of(first, &["TEMP", "TEMPORARY"]);
-                (is_in_temp(rest).unwrap_or(is_temporary)).then(|| Self::Create(name_of(name)))
-            }
-            [_, second, ..] if is(verb, "DROP") && is_in_temp(rest) != Some(false) => {
-                let (name, if_exists) = (name_of(rest.last()?), is(second, "IF"));
-                Some(Self::Drop { name, if_exists })
-            }
-            [.., from, rename, _, to] if is(verb, "ALTER") && is(rename, "RENAME") => {
-                let (from, to) = (name_of(from), name_of(to));
+        match head[..] {
+            _ if is(verb, "CREATE") => created(&head).map(Self::Create),
+            [.., from, rename, _, to] if is(rename, "RENAME") => {
+                let (from, to) = (Object::table(from), Object::table(to));
                 Some(Self::Rename { from, to })
             }
+            _ if !is(verb, "DROP") || is_in_temp(&head) == Some(false) => None,
+            [kind, .., name] if is(kind, "TRIGGER") => Some(Self::DropTrigger(name_of(name))),
+            [kind, .., name] if !is(kind, "INDEX") => Some(Self::DropTable(name_of(name))),
             _ => None,
         }
     }
 }
 
-/// The tokens of the first statement that could name a table without its schema.
-pub fn unqualified_names(statement: &str) -> impl Iterator<Item = String> {
-    let mut previous = "";
-    let words = tokens(statement).take_while(|token| *token != ";");
-    words.filter_map(move |token| {
+/// `head` is the part of a statement between `CREATE` and the definition.
+fn created(head: &[&str]) -> Option<Object> {
+    let is_temporary = is_one_of(head.first()?, &["TEMP", "TEMPORARY"]);
+    let kind = head.get(usize::from(is_temporary))?;
+    let table = Object::table(head.last()?);
+    if !is(kind, "TRIGGER") {
+        return is_in_temp(head).unwrap_or(is_temporary).then_some(table);
+    }
+    let events = ["BEFORE", "AFTER", "INSTEAD", "INSERT", "UPDATE", "DELETE"];
+    let named = head.split(|token| is_one_of(token, &events)).next()?;
+    let trigger = Some(name_of(named.last()?));
+    (is_in_temp(named).unwrap_or(is_temporary)).then_some(Object { trigger, ..table })
+}
+
+/// Whether the name at the end is in the schema `temp`. `None` if it has no schema.
+fn is_in_temp(tokens: &[&str]) -> Option<bool> {
+    match *tokens {
+        [.., schema, ".", _] => Some(name_of(schema) == "temp"),
+        _ => None,
+    }
+}
+
+/// The tokens of the first statement that stand where a table without a schema can.
+pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
+    const BEFORE_TABLE: &[&str] = &[
+        "FROM", "JOIN", "INTO", "UPDATE", "TABLE", "VIEW", "EXISTS", "IN", "ABORT", "FAIL",
+        "IGNORE", "REPLACE", "ROLLBACK",
+    ];
+    const AFTER_FROM: &[&str] = &["SELECT", "VALUES", "WHERE", "GROUP", "ORDER", "RETURNING"];
+    // For each depth of parentheses, whether it is a list of tables.
+    let (mut previous, mut lists_tables) = ("", vec![false]);
+    let tokens = tokens(statement).take_while(|token| *token != ";");
+    tokens.filter_map(move |token| {
         let before = std::mem::replace(&mut previous, token);
-        // SQLite accepts a string where it expects a name.
-        let is_value = token.starts_with('\'')
-            && !is_one_of(before, &["FROM", "JOIN", "INTO", "UPDATE", "TABLE"]);
-        (before != "." && !is_value).then(|| name_of(token))
+        let is_list = lists_tables.last_mut()?;
+        let is_listed = *is_list && matches!(before, "," | "(");
+        *is_list = is(token, "FROM") || *is_list && !is_one_of(token, AFTER_FROM);
+        match token {
+            "(" => lists_tables.push(is_listed || is_one_of(before, &["FROM", "JOIN"])),
+            ")" => drop(lists_tables.pop()),
+            _ => {}
+        }
+        (is_listed || is_one_of(before, BEFORE_TABLE)).then(|| name_of(token))
     })
+}
+
+fn is(token: &str, keyword: &str) -> bool {
+    token.eq_ignore_ascii_case(keyword)
 }
 
 fn name_of(token: &str) -> String {
@@ -80,18 +125,40 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn only_a_name_in_the_place_of_a_table_counts() {
+        for (sql, is_named) in [
+            ("SELECT * FROM (SELECT a, b FROM u WHERE 1), 'T'", true),
+            ("SELECT * FROM u JOIN (v, t)", true),
+            ("UPDATE OR IGNORE t SET a = 1", true),
+            ("SELECT 1 IN t", true),
+            (
+                "SELECT a, t, count(*) AS t FROM u, f(t, t), main.t ORDER BY a, t",
+                false,
+            ),
+            ("INSERT INTO u (a, t) VALUES (1, 't')", false),
+        ] {
+            assert_eq!(table_names(sql).any(|name| name == "t"), is_named, "{sql}");
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
         #[test]
-        fn the_name_is_the_one_that_sqlite_creates(
-            sql in "create (TEMP |temporary |)(table|VIEW) (if not exists |)\
-                    (temp\\.|\"Temp\" \\. |)(a|Temp|\"b c\"|\\[As\\]|'d') as select 1",
+        fn the_object_is_the_one_that_sqlite_creates(
+            sql in "create (TEMP |temporary |)((table|VIEW) (if not exists |)\
+                    (temp\\.|\"Temp\" \\. |)(a|Temp|\"b c\"|\\[As\\]|'d') as select 1|\
+                    trigger (if not exists |)(a|\"B\") (after |)(delete|update of x, y) \
+                    on (main\\.|)T (for each row |)begin select 1; end)",
         ) {
             let connection = rusqlite::Connection::open_in_memory().unwrap();
-            connection.execute_batch(&sql).unwrap();
-            let names = "SELECT max(lower(name)) FROM sqlite_temp_schema";
-            let created = connection.query_row(names, [], |row| row.get::<_, Option<String>>(0));
-            prop_assert_eq!(Change::of(&sql), created.unwrap().map(Change::Create));
+            connection.execute_batch(&format!("CREATE TABLE t (x, y); {sql}")).unwrap();
+            let objects = "SELECT lower(tbl_name), iif(type = 'trigger', lower(name), NULL) \
+                           FROM sqlite_temp_schema";
+            let created = connection.query_row(objects, [], |row| {
+                Ok(Object { table: row.get(0)?, trigger: row.get(1)? })
+            });
+            prop_assert_eq!(Change::of(&sql), created.ok().map(Change::Create));
         }
     }
 }

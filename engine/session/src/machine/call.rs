@@ -9,19 +9,12 @@ use ringlite_replica::{Error, Result};
 use ringlite_sql::settings::Setting;
 use rusqlite::ffi;
 
+use super::destination::Destination;
 use super::failure::Attempted;
+use super::private_state::Part;
 use super::retry::{LEADER_TIMEOUT, Retry, WriteId};
 use super::settings::Probe;
 use super::transaction::{Member, Traits, Transaction};
-
-/// Identifies a session on this node or on the leader, between its opening and its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Destination {
-    /// On this node's shard.
-    Local(u64),
-    /// On another node.
-    Remote(u64),
-}
 
 /// What a transport does next for a call.
 #[derive(Debug)]
@@ -165,6 +158,8 @@ pub struct Call {
     pub(super) has_connected: bool,
     pub(super) must_pause: bool,
     pub(super) waits_since: Option<Instant>,
+    /// The state of an earlier session that it needs.
+    pub(super) lost_state: Option<Part>,
     has_failed_before: bool,
     /// Its result if no attempt has committed, once it may not run again.
     instead_of_rerun: Option<Error>,
@@ -196,6 +191,7 @@ impl Call {
             has_connected: false,
             must_pause: false,
             waits_since: None,
+            lost_state: None,
             has_failed_before: false,
             instead_of_rerun: None,
         }

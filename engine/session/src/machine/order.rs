@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use ringlite_replica::Error;
 use rusqlite::ffi;
 
-use super::call::{Call, Destination};
+use super::call::Call;
+use super::destination::Destination;
 
 /// The calls that have not returned.
 #[derive(Debug, Default)]

@@ -272,6 +272,30 @@ fn a_write_to_a_temporary_table_is_not_run_in_another_session() {
 }
 
 #[test]
+fn a_lost_temporary_table_is_reported_after_a_write_to_it_has_committed() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    (client.run("CREATE TEMP TABLE t (a)", Ok(Reply::Done), State::None)).unwrap();
+    let (mut call, _) = client.start(INSERT);
+    client.lose_link(&mut call);
+    client.send(&mut call);
+    client.reply(&mut call, Ok(Reply::Done), State::None);
+    client.result(&mut call).unwrap();
+    let mut next = client.issue(INSERT);
+    client.result(&mut next).unwrap_err();
+    client.run(INSERT, Ok(Reply::Done), State::None).unwrap();
+}
+
+#[test]
+fn no_later_error_denies_a_commit_whose_outcome_is_unknown() {
+    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd, false);
+    let (mut release, _) = client.start("RELEASE s");
+    (client.machine).delivered(&mut release, OLD, Delivery::Lost { has_id: false });
+    assert_eq!(client.result(&mut release), Err(Error::OutcomeUnknown));
+    let mut undo = client.issue("ROLLBACK TO s");
+    assert_eq!(client.result(&mut undo), Err(Error::OutcomeUnknown));
+}
+
+#[test]
 fn a_temporary_table_that_was_lost_between_two_calls_is_reported() {
     let mut client = Client::new(AfterLoss::Autocommit, true);
     (client.run("CREATE TEMP TABLE t (a)", Ok(Reply::Done), State::None)).unwrap();

@@ -7,7 +7,7 @@ use ringlite_syntax::statement_text::{
 };
 use ringlite_syntax::tokens::is_one_of;
 
-use super::call::Destination;
+use super::destination::Destination;
 
 /// What becomes of the calls that a caller makes after it has seen its transaction fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::{
 
 use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
-use ringlite_syntax::{nesting::Nesting, script::Script};
+use ringlite_syntax::script::Script;
 use rustix::termios::{QueueSelector, tcflush};
 use rustyline::config::Configurer as _;
 use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
@@ -89,7 +89,10 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
             match command::run(shell, &command) {
                 Ok(command::Next::GoOn) => {}
                 Ok(command::Next::Quit) => return Ok(()),
-                Err(error) => report(format_args!("Error: {error}")),
+                Err(error) => {
+                    report(format_args!("Error: {error}"));
+                    discard_typed_ahead(editor)?;
+                }
             }
             continue;
         }
@@ -100,47 +103,22 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
         } else {
             let _ = editor.add_history_entry(take(&mut entry));
         }
-        if run_line(shell, &statements) == Line::LostTransaction {
+        if !statements.iter().all(|sql| run_statement(shell, sql)) {
             discard_typed_ahead(editor)?;
         }
     }
 }
 
-/// The outcome of a line.
-#[derive(PartialEq, Eq)]
-enum Line {
-    Ended,
-    /// The next line was meant for a transaction that is not open.
-    LostTransaction,
-}
-
-/// Runs statements until one fails. Those after it rely on its success.
-fn run_line(shell: &mut Shell, statements: &[String]) -> Line {
-    for (number, statement) in statements.iter().enumerate() {
-        let mut expected = match shell.session.in_transaction() {
-            true => Nesting::begun(),
-            false => Nesting::default(),
-        };
-        if !run_statement(shell, statement) {
-            (statements[number..].iter()).for_each(|skipped| expected.follow(skipped));
-            if expected.is_open() && !shell.session.in_transaction() {
-                return Line::LostTransaction;
-            }
-            break;
-        }
-    }
-    Line::Ended
-}
-
-/// Lines that were typed or pasted before the user saw the transaction fail would autocommit. They
-/// are in the terminal, or in the editor's buffer, which only a new editor lacks.
+/// Lines that were typed or pasted before the user saw an error rely on success. After a rollback
+/// they would autocommit. They are in the terminal or in the editor's buffer, which only a new
+/// editor lacks.
 fn discard_typed_ahead(editor: &mut Editor) -> Result<(), ShellError> {
     let (config, history) = (editor.config_mut().clone(), take(editor.history_mut()));
     *editor = Editor::with_history(config, history).map_err(ShellError::Terminal)?;
-    // Without a terminal there is nothing to discard.
-    if tcflush(stdin(), QueueSelector::IFlush).is_ok() {
+    let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
+    if tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input {
         report(format_args!(
-            "no transaction is open, so any lines that were entered meanwhile have not run"
+            "the lines that were entered meanwhile have not run"
         ));
     }
     Ok(())

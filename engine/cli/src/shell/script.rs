@@ -190,6 +190,8 @@ impl Run<'_> {
                 true => merge_inserts(statements),
                 false => statements.collect(),
             };
+            let declared = self.shell.session.declare_writes(&all);
+            declared.map_err(|error| self.failure(*line, first, error))?;
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;
             let Err(error) = session.ask_until_stopped(|client| client.execute(&all, &[])) else {

@@ -274,6 +274,11 @@ impl Session {
         }
     }
 
+    /// Fails if writes that are about to be sent need state of an earlier connection.
+    pub(crate) fn declare_writes(&mut self, sql: &str) -> Result<(), StatementError> {
+        (self.state.declare_writes(sql)).map_err(StatementError::Failed)
+    }
+
     /// Asks something that is part of a transaction: if the session is lost, so is that.
     pub(crate) fn ask_once<T>(
         &mut self,

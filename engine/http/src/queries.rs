@@ -235,7 +235,11 @@ async fn respond(
         context.report_denial(http, error);
         pacer.get_or_insert_with(Pacer::new).yield_if_due().await;
     }
-    let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
+    // The statements that follow a rollback fail only because of its cause.
+    let is_minor = |error: &&Error| {
+        is_invalid_statement(error.code()) || **error == Error::rolled_back_earlier()
+    };
+    let worst = errors(&results).min_by_key(is_minor);
     let failure = worst.map(|error| (error.code(), error.kind()));
     let cancelled = cancelled_statement(&results);
     name_timeout(batch, &mut results);

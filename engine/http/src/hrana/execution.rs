@@ -239,10 +239,14 @@ impl<'a> Execution<'a> {
             sql.is_some_and(|Sql(sql)| is_one_of(first_keyword(sql), &["ROLLBACK"]))
         };
         let last = steps.iter().rposition(|step| !rolls_back(step));
+        let mut has_failed = false;
         while let Some(step) = steps.get(outcomes.len()) {
+            has_failed |= matches!(outcomes.last(), Some(Some(Err(_))));
             self.pacer.yield_if_due().await;
             if !is_due(step, &outcomes, self.is_autocommit()) {
-                self.note_not_run(&step.stmt);
+                if has_failed || self.missing.is_open() {
+                    self.note_not_run(&step.stmt);
+                }
                 outcomes.push(None);
                 continue;
             }

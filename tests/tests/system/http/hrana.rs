@@ -200,7 +200,18 @@ fn the_statements_behind_a_failed_begin_do_not_autocommit() {
         let answer = post(&address, &null, &[begin, execute(insert)]);
         assert_eq!(codes(&answer)[1], skipped);
     }
-    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[2]]));
+    // Without a failure, the client has chosen to skip it.
+    let if_open = json!({"type": "not", "cond": {"type": "is_autocommit"}});
+    let steps = json!([
+        {"stmt": {"sql": "SAVEPOINT s"}, "condition": if_open},
+        {"stmt": {"sql": insert}},
+    ]);
+    post(
+        &address,
+        &null,
+        &[json!({"type": "batch", "batch": {"steps": steps}})],
+    );
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[3]]));
 }
 
 #[test]

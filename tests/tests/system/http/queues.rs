@@ -274,7 +274,8 @@ fn wait_fails_for_a_valid_write_that_was_not_completed() {
     let failed = flush(&address);
     assert_eq!(failed.status, 409, "{failed:?}");
     assert!(failed.text().contains("execute timeout"), "{failed:?}");
-    for body in ["", "null", "[]\n", "[\"nonsense\"]"] {
+    let rolls_back = r#"["BEGIN", "INSERT OR ROLLBACK INTO t (rowid) VALUES (1), (1)", "COMMIT"]"#;
+    for body in ["", "null", "[]\n", "[\"nonsense\"]", rolls_back] {
         let flushed = ask(&address, "POST", "/db/execute?queue&wait&timings", body).json();
         assert!(flushed["sequence_number"].is_u64() && flushed["time"].is_number());
     }

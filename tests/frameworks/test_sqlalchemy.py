@@ -294,7 +294,9 @@ def test_a_failover_aborts_the_transaction_but_keeps_the_connection(
 
 
 def test_a_pool_attaches_again_after_a_failover(cluster: Cluster, database: str) -> None:
-    ringlite.connect(cluster.url(f"{database}.other")).execute("CREATE TABLE elsewhere (a)")
+    other = sa.create_engine(cluster.url(f"{database}.other"), poolclass=sa.NullPool)
+    with other.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE elsewhere (a)")
     engine = sa.create_engine(cluster.url(database))
     attach = f"ATTACH '{database}.other' AS other"
     sa.event.listen(engine, "connect", lambda driver, _: driver.execute(attach))

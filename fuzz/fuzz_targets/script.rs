@@ -13,6 +13,7 @@ fuzz_target!(|bytes: &[u8]| {
         ringlite_syntax::statement_text::calls_function(statement, &["changes"]);
         drop(ringlite_syntax::temporary_tables::Change::of(statement));
         ringlite_syntax::temporary_tables::table_names(statement).for_each(drop);
+        drop(ringlite_syntax::temporary_tables::written_table(statement));
     }
     let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));

@@ -411,8 +411,7 @@ impl ClientMachine {
             }
         }
         if transaction == Some(TransactionState::None) {
-            let rolls_back = traits.ends && !traits.may_commit_transaction;
-            state.end_transaction(session, has_run && !rolls_back);
+            state.end_transaction(session, has_run);
         }
     }
 

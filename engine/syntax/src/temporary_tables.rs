@@ -1,6 +1,7 @@
 //! The temporary objects that a statement creates or may name, judging by its text. All names are
 //! in lower case.
 
+use crate::statement_text::first_keyword;
 use crate::tokens::{is_one_of, tokens, unquoted};
 
 /// Enough for the head of a trigger on a few columns.
@@ -90,9 +91,14 @@ fn is_in_temp(tokens: &[&str]) -> Option<bool> {
 pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
     const BEFORE_TABLE: &[&str] = &[
         "FROM", "JOIN", "INTO", "UPDATE", "TABLE", "VIEW", "EXISTS", "IN", "ABORT", "FAIL",
-        "IGNORE", "REPLACE", "ROLLBACK",
+        "IGNORE", "REPLACE", "ROLLBACK", "ANALYZE", "REINDEX",
     ];
     const AFTER_FROM: &[&str] = &["SELECT", "VALUES", "WHERE", "GROUP", "ORDER", "RETURNING"];
+    let also_before: &[&str] = match first_keyword(statement) {
+        verb if is(verb, "CREATE") => &["ON"],
+        verb if is(verb, "PRAGMA") => &["(", "="],
+        _ => &[],
+    };
     // For each depth of parentheses, whether it is a list of tables.
     let (mut previous, mut lists_tables) = ("", vec![false]);
     let tokens = tokens(statement).take_while(|token| *token != ";");
@@ -106,8 +112,30 @@ pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
             ")" => drop(lists_tables.pop()),
             _ => {}
         }
-        (is_listed || is_one_of(before, BEFORE_TABLE)).then(|| name_of(token))
+        (is_listed || is_one_of(before, BEFORE_TABLE) || is_one_of(before, also_before))
+            .then(|| name_of(token))
     })
+}
+
+/// The table whose rows the first statement changes, in whichever schema.
+pub fn written_table(statement: &str) -> Option<String> {
+    let verbs = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
+    let mut tokens = tokens(statement)
+        .take_while(|token| *token != ";")
+        .peekable();
+    tokens.peek().filter(|first| is_one_of(first, &verbs))?;
+    let marker = tokens.find(|token| is_one_of(token, &["INTO", "UPDATE", "DELETE"]))?;
+    // That skips `FROM`, or the conflict resolution.
+    if is(marker, "DELETE") || tokens.next_if(|token| is(token, "OR")).is_some() {
+        tokens.next();
+    }
+    let name = tokens.next()?;
+    Some(name_of(
+        tokens
+            .next_if_eq(&".")
+            .and_then(|_| tokens.next())
+            .unwrap_or(name),
+    ))
 }
 
 fn is(token: &str, keyword: &str) -> bool {
@@ -132,6 +160,8 @@ mod tests {
             ("SELECT * FROM u JOIN (v, t)", true),
             ("UPDATE OR IGNORE t SET a = 1", true),
             ("SELECT 1 IN t", true),
+            ("CREATE UNIQUE INDEX i ON t (a)", true),
+            ("PRAGMA table_info(t)", true),
             (
                 "SELECT a, t, count(*) AS t FROM u, f(t, t), main.t ORDER BY a, t",
                 false,
@@ -140,6 +170,18 @@ mod tests {
         ] {
             assert_eq!(table_names(sql).any(|name| name == "t"), is_named, "{sql}");
         }
+    }
+
+    #[test]
+    fn only_the_target_of_a_write_is_written() {
+        for sql in [
+            "INSERT OR IGNORE INTO main.T SELECT * FROM u",
+            "UPDATE OR FAIL t SET a = 1 FROM u",
+            "WITH c AS (SELECT replace(a, 1, 2) FROM u) DELETE FROM \"t\"",
+        ] {
+            assert_eq!(written_table(sql).as_deref(), Some("t"), "{sql}");
+        }
+        assert_eq!(written_table("WITH c AS (SELECT 1) SELECT * FROM t"), None);
     }
 
     proptest! {

@@ -3,11 +3,14 @@
 //! The session that replaces it would use a permanent table of the same name, or the value 0. So
 //! the first statement that needs lost state fails. The text of the statements decides.
 
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+
 use ringlite_replica::Error;
 use ringlite_syntax::statement_text::{
-    calls_function, first_keyword, inserts_rows, is_single_read, statement_texts,
+    calls_function, first_keyword, inserts_rows, statement_texts,
 };
-use ringlite_syntax::temporary_tables::{Change, Object, table_names};
+use ringlite_syntax::temporary_tables::{Change, Object, table_names, written_table};
 use ringlite_syntax::tokens::is_one_of;
 use rusqlite::ffi;
 
@@ -50,27 +53,48 @@ impl Part {
         };
         Error::misuse(code, what)
     }
+}
 
-    fn is_needed_by(&self, statement: &str) -> bool {
-        match self {
+/// One statement, which is scanned once for any number of temporary objects.
+struct Statement<'a> {
+    sql: &'a str,
+    change: Option<Change>,
+    written: Option<String>,
+    tables: OnceCell<BTreeSet<String>>,
+}
+
+impl<'a> Statement<'a> {
+    fn all_of(sql: &'a str) -> impl Iterator<Item = Self> {
+        statement_texts(sql).map(|sql| Self {
+            sql,
+            change: Change::of(sql),
+            written: written_table(sql),
+            tables: OnceCell::new(),
+        })
+    }
+
+    fn needs(&self, part: &Part) -> bool {
+        match part {
             // A trigger or view calls it only later.
-            Self::Count(name) => {
-                calls_function(statement, &[name])
-                    && !is_one_of(first_keyword(statement), &["CREATE"])
+            Part::Count(name) => {
+                calls_function(self.sql, &[name])
+                    && !is_one_of(first_keyword(self.sql), &["CREATE"])
             }
-            Self::Temporary(object) => {
-                (object.trigger.is_none() || changes_rows(statement))
-                    && table_names(statement).any(|name| name == object.table)
-            }
+            Part::Temporary(_) if self.sets(part) => false,
+            Part::Temporary(Object {
+                table,
+                trigger: None,
+            }) => (self.tables.get_or_init(|| table_names(self.sql).collect())).contains(table),
+            Part::Temporary(Object { table, .. }) => self.written.as_ref() == Some(table),
         }
     }
 
-    fn is_set_by(&self, statement: &str) -> bool {
-        match self {
-            Self::Count(ROWID) => inserts_rows(statement),
-            Self::Count(_) => changes_rows(statement),
-            Self::Temporary(own) => {
-                matches!(Change::of(statement), Some(Change::Create(object)) if object == *own)
+    fn sets(&self, part: &Part) -> bool {
+        match part {
+            Part::Count(ROWID) => inserts_rows(self.sql),
+            Part::Count(_) => self.written.is_some(),
+            Part::Temporary(object) => {
+                matches!(&self.change, Some(Change::Create(created)) if created == object)
             }
         }
     }
@@ -105,7 +129,7 @@ impl PrivateState {
 
     /// Whether these statements need any part, lost or not.
     pub(crate) fn is_needed_by(&self, sql: &str) -> bool {
-        statement_texts(sql).any(|it| self.0.iter().any(|held| held.part.is_needed_by(it)))
+        Statement::all_of(sql).any(|it| self.0.iter().any(|held| it.needs(&held.part)))
     }
 
     /// Records the counts of statements that may have run. `rowid` is the session's
@@ -114,7 +138,7 @@ impl PrivateState {
         let names = [(rowid != Some(0)).then_some(ROWID), Some(CHANGES)];
         for part in names.into_iter().flatten().map(Part::Count) {
             let is_held = |held: &Held| held.part == part && held.session == Some(session);
-            if !self.0.iter().any(is_held) && statement_texts(sql).any(|it| part.is_set_by(it)) {
+            if !self.0.iter().any(is_held) && Statement::all_of(sql).any(|it| it.sets(&part)) {
                 self.set(part, session);
             }
         }
@@ -122,25 +146,30 @@ impl PrivateState {
 
     /// Records the temporary objects of statements that may have run.
     pub(super) fn note_schema(&mut self, session: Destination, sql: &str) {
-        for change in statement_texts(sql).filter_map(Change::of) {
-            match change {
-                Change::Create(object) => self.set(Part::Temporary(object), session),
-                Change::Rename { from, to } => {
+        for statement in statement_texts(sql) {
+            match Change::of(statement) {
+                Some(Change::Create(object)) => self.set(Part::Temporary(object), session),
+                Some(Change::Rename { from, to }) => {
                     if self.drop_object(session, |object| *object == from) {
                         self.set(Part::Temporary(to), session);
                     }
                 }
-                Change::DropTable(name) => {
+                Some(Change::DropTable(name)) => {
                     self.drop_object(session, |object| object.table == name);
                 }
-                Change::DropTrigger(name) => {
+                Some(Change::DropTrigger(name)) => {
                     self.drop_object(session, |object| object.trigger.as_ref() == Some(&name));
                 }
+                // A rollback to a savepoint may undo a drop too.
+                None if is_one_of(first_keyword(statement), &["ROLLBACK"]) => {
+                    self.end_transaction(session, false);
+                }
+                None => {}
             }
         }
     }
 
-    /// Records that a session has no open transaction.
+    /// Applies or undoes the drops of a session's transaction.
     pub(super) fn end_transaction(&mut self, session: Destination, has_committed: bool) {
         self.0.retain_mut(|held| {
             let is_dropped = std::mem::take(&mut held.is_dropped);
@@ -151,15 +180,16 @@ impl PrivateState {
     /// A part that these statements need, and that `session` lacks.
     pub(super) fn find_loss(&self, session: Destination, sql: &str) -> Option<Part> {
         let lost = self.0.iter().filter(|held| held.session != Some(session));
-        let is_needed_before_set = |part: &&Part| {
-            statement_texts(sql).find_map(|it| match (part.is_set_by(it), part) {
-                (true, Part::Temporary(_)) => Some(false),
-                (is_set, _) => (part.is_needed_by(it).then_some(true)).or(is_set.then_some(false)),
-            }) == Some(true)
-        };
-        lost.map(|held| &held.part)
-            .find(is_needed_before_set)
-            .cloned()
+        let mut lost = Vec::from_iter(lost.map(|held| &held.part));
+        let mut statements = Statement::all_of(sql);
+        while !lost.is_empty() {
+            let statement = statements.next()?;
+            if let Some(part) = lost.iter().find(|part| statement.needs(part)) {
+                return Some((*part).clone());
+            }
+            lost.retain(|part| !statement.sets(part));
+        }
+        None
     }
 
     /// The caller has seen the loss of this part, or is about to set it again.
@@ -193,11 +223,6 @@ pub(crate) fn reads_counts(sql: &str) -> bool {
     calls_function(sql, &[ROWID, CHANGES, "total_changes"])
 }
 
-fn changes_rows(statement: &str) -> bool {
-    let keywords = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
-    is_one_of(first_keyword(statement), &keywords) && !is_single_read(statement)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,7 +245,8 @@ mod tests {
             ("DROP TABLE IF EXISTS t", true),
             ("SELECT * FROM renamed", true),
             ("CREATE TEMP TABLE u AS SELECT * FROM t", true),
-            ("DELETE FROM watched", true),
+            ("DELETE FROM main.watched", true),
+            ("INSERT INTO u SELECT * FROM watched", false),
             ("INSERT INTO child VALUES (\"LAST_INSERT_ROWID\" ())", true),
             (
                 "WITH c AS (SELECT 1) DELETE FROM u; SELECT last_insert_rowid()",
@@ -259,11 +285,16 @@ mod tests {
 
     #[test]
     fn a_drop_counts_only_if_it_commits() {
-        for has_committed in [false, true] {
+        for (then, has_committed, stays) in [
+            ("", true, false),
+            ("", false, true),
+            ("ROLLBACK TO s", true, true),
+        ] {
             let mut state = PrivateState::default();
-            state.note_schema(OLD, "CREATE TEMP TABLE t (a); BEGIN; DROP TABLE t");
+            state.note_schema(OLD, "CREATE TEMP TABLE t (a); SAVEPOINT s; DROP TABLE t");
+            state.note_schema(OLD, then);
             state.end_transaction(OLD, has_committed);
-            assert_eq!(state.has_temporary_objects(), !has_committed);
+            assert_eq!(state.has_temporary_objects(), stays);
         }
     }
 }

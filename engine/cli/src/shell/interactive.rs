@@ -26,6 +26,8 @@ type Editor = rustyline::Editor<Assistant, FileHistory>;
 
 /// How many statements the history keeps.
 const HISTORY_ENTRIES_MAX: usize = 10_000;
+/// After this time without input, a paste counts as complete.
+const PASTE_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Reads statements and commands until the end.
 pub(super) fn run(shell: &mut Shell) -> Result<(), ShellError> {
@@ -104,6 +106,9 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
             let _ = editor.add_history_entry(take(&mut entry));
         }
         if !statements.iter().all(|sql| run_statement(shell, sql)) {
+            // The rest of an incomplete statement may be among the discarded lines.
+            script.clear();
+            entry.clear();
             discard_typed_ahead(editor)?;
         }
     }
@@ -115,8 +120,14 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
 fn discard_typed_ahead(editor: &mut Editor) -> Result<(), ShellError> {
     let (config, history) = (editor.config_mut().clone(), take(editor.history_mut()));
     *editor = Editor::with_history(config, history).map_err(ShellError::Terminal)?;
-    let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
-    if tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input {
+    let discard = || {
+        std::thread::sleep(PASTE_PAUSE_MAX);
+        let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
+        tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input
+    };
+    if discard() {
+        // The terminal holds only a part of a long paste.
+        while discard() {}
         report(format_args!(
             "the lines that were entered meanwhile have not run"
         ));

@@ -377,12 +377,14 @@ impl<'a> Execution<'a> {
         Ok(outcomes)
     }
 
-    /// Runs a plain BEGIN as BEGIN IMMEDIATE. The client relies on its success, so after a failure
-    /// it runs as it is, and the transaction's first write gets the error.
+    /// Runs a plain BEGIN as BEGIN IMMEDIATE. The client relies on its success, so a lock timeout
+    /// aborts the transaction. After another failure it runs as it is, and the transaction's first
+    /// write gets the error.
     async fn begin_with_lock(&mut self, begin: Chain) -> Attempted<Vec<Outcome>> {
         let immediate = Prepared::without_values("BEGIN IMMEDIATE".into(), BatchUse::Both);
         let outcomes = self.run_in_session(Chain::of_one(immediate)).await?;
-        match outcomes[0].is_ok() || self.stream.session.is_none() {
+        self.stream.is_aborted = matches!(&outcomes[0], Err(it) if it.code == "SQLITE_BUSY");
+        match outcomes[0].is_ok() || self.stream.is_aborted || self.stream.session.is_none() {
             true => Ok(outcomes),
             false => self.run_in_session(begin).await,
         }

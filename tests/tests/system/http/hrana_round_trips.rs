@@ -243,8 +243,13 @@ fn a_transaction_whose_first_write_does_not_get_the_lock_never_autocommits() {
     let named = batch(&texts(&["BEGIN TRANSACTION named", INSERT, "COMMIT"]));
     let codes = step_codes(&post(address, &null, &[named]));
     assert_eq!(codes, json!([null, "SQLITE_BUSY", "skipped", null]));
+    let reads_first = ["BEGIN", "SELECT count(*) FROM t", INSERT].map(execute);
+    let timed_out = post(address, &null, &reads_first);
+    assert_eq!(timed_out["results"][0]["error"]["code"], "SQLITE_BUSY");
 
     run(address, &holder, &[execute("ROLLBACK")]);
+    let later = post(address, &timed_out["baton"], &[execute(INSERT)]);
+    assert_eq!(later["results"][0]["error"]["code"], "SQLITE_ABORT");
     let retried = run(address, &refused["baton"], &[execute(INSERT)]);
     assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[0]]));
     run(address, &retried, &[execute("COMMIT")]);

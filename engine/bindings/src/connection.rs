@@ -40,7 +40,7 @@ pub struct Connection {
     stream: Option<Stream>,
     interrupter: Interrupter,
     losses: Losses,
-    /// Whether the open transaction ends within the current call, so that no other thread is in it.
+    /// Whether the transaction ends within the current call, so that no other thread is in it.
     is_private: bool,
     has_attached: bool,
     read_level: ReadLevel,
@@ -192,9 +192,9 @@ impl Connection {
         self.backend.is_aborted()
     }
 
-    /// Declares that the caller ends the open transaction before it lets another thread in.
+    /// Declares that the caller ends its next transaction before it lets another thread in.
     pub fn make_transaction_private(&mut self) {
-        self.is_private = self.in_transaction();
+        self.is_private = true;
     }
 
     /// Whether it has ever run an `ATTACH`.
@@ -293,9 +293,9 @@ impl Connection {
                 return Err(interrupted());
             }
             let text = text?;
+            self.is_private = !is_callers_transaction;
             self.query(&text, Vec::new(), waiting)?;
             is_callers_transaction &= self.in_transaction();
-            self.is_private = !is_callers_transaction && self.in_transaction();
             may_have_committed |= !self.in_transaction() && text.kind() != StatementKind::Select;
             Ok(())
         });
@@ -327,6 +327,17 @@ impl Connection {
             ));
         }
         self.control("BEGIN IMMEDIATE", waiting)
+    }
+
+    /// Begins a transaction for a write. No other thread relies on it if that fails.
+    ///
+    /// # Errors
+    /// Those of [`Connection::begin`].
+    pub fn begin_implicitly(&mut self, waiting: &mut Waiting) -> Result<()> {
+        self.is_private = true;
+        let begun = self.begin(waiting);
+        self.is_private = false;
+        begun
     }
 
     /// Commits the transaction. It stays open only after a constraint violation.
@@ -372,14 +383,17 @@ impl Connection {
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
         let (was_open, was_aborted) = (ends && self.in_transaction(), self.is_aborted());
         let result = self.send(ends, |backend| send(backend, waiting));
-        if was_open && !self.in_transaction() {
+        let starts_with = |keywords| {
+            text.kind() == StatementKind::Other && is_one_of(first_keyword(text.sql()), keywords)
+        };
+        if !self.in_transaction() {
             let is_shared = !std::mem::take(&mut self.is_private);
-            if is_shared && (was_aborted || result.is_err()) {
+            let has_failed = result.is_err() && (was_open || starts_with(&["BEGIN", "SAVEPOINT"]));
+            if is_shared && (was_aborted || has_failed) {
                 self.losses.add_one();
             }
         }
-        self.has_attached |= text.kind() == StatementKind::Other
-            && is_one_of(first_keyword(text.sql()), &["ATTACH"]);
+        self.has_attached |= starts_with(&["ATTACH"]);
         result
     }
 

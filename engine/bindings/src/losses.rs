@@ -1,7 +1,8 @@
 //! Protects the calls of threads that share a connection, while they wait for it.
 //!
 //! Statements fail from the loss of a transaction until its rollback. A statement that was issued
-//! in the transaction may get the connection only after another thread's rollback.
+//! in the transaction may get the connection only after another thread's rollback, or after its
+//! failed `BEGIN`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -182,8 +182,8 @@ class Cursor:
                 parameters = map(for_adapters, parameters)
             if autocommit and not connection.in_transaction:
                 with connection:
-                    connection.begin()
                     session.make_transaction_private()
+                    connection.begin()
                     changes = session.execute_many(statement, parameters, autocommit)
             else:
                 changes = session.execute_many(statement, parameters, autocommit)

@@ -98,7 +98,7 @@ impl Session {
         interruptible(py, |waiting| {
             self.with(|connection| {
                 if statement.changes_rows && !autocommit && !connection.in_transaction() {
-                    connection.begin(waiting)?;
+                    connection.begin_implicitly(waiting)?;
                 }
                 work(connection, waiting)
             })

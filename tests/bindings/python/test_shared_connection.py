@@ -1,11 +1,19 @@
 """Threads that share a connection and its transaction."""
 
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
 
 import pytest
 import ringlite
 from conftest import Connect, ids
+
+
+def wait_for_lock(*calls: Future[Any]) -> None:
+    """Waits until the calls have started, and long enough for them to reach the lock."""
+    while not all(call.running() for call in calls):
+        time.sleep(0.01)
+    time.sleep(0.5)
 
 
 def test_calls_that_wait_during_a_loss_and_its_rollback_fail(connect: Connect) -> None:
@@ -16,10 +24,7 @@ def test_calls_that_wait_during_a_loss_and_its_rollback_fail(connect: Connect) -
         with db._lock:
             insert = pool.submit(db.execute, "INSERT INTO t VALUES (2)")
             commit = pool.submit(db.commit)
-            while not (insert.running() and commit.running()):
-                time.sleep(0.01)
-            # Long enough for both to reach the lock.
-            time.sleep(0.5)
+            wait_for_lock(insert, commit)
             with pytest.raises(ringlite.IntegrityError):
                 db.execute("INSERT OR ROLLBACK INTO t VALUES (1), (1)")
             db.rollback()
@@ -35,13 +40,24 @@ def test_a_transaction_within_one_call_does_not_fail_the_waiting_calls(connect: 
     insert = "INSERT OR ROLLBACK INTO t VALUES (1)"
     with ThreadPoolExecutor() as pool, db._lock:
         waiting = pool.submit(db.execute, "INSERT INTO t VALUES (2)")
-        while not waiting.running():
-            time.sleep(0.01)
-        # Long enough for it to reach the lock.
-        time.sleep(0.5)
+        wait_for_lock(waiting)
         with pytest.raises(ringlite.IntegrityError):
             db.executemany(insert, [(), ()])
         with pytest.raises(ringlite.IntegrityError):
             db.executescript(f"BEGIN; {insert}; {insert}; COMMIT")
     waiting.result()
     assert ids(db) == [2]
+
+
+def test_a_call_that_waits_behind_a_failed_begin_fails(connect: Connect) -> None:
+    db, holder = connect(autocommit=True, timeout=0.05), connect()
+    db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+    holder.begin()
+    with ThreadPoolExecutor() as pool, db._lock:
+        waiting = pool.submit(db.execute, "INSERT INTO t VALUES (1)")
+        wait_for_lock(waiting)
+        with pytest.raises(ringlite.RetryableError):
+            db.begin()
+        holder.rollback()
+    assert isinstance(waiting.exception(), ringlite.RetryableError)
+    assert ids(db) == []

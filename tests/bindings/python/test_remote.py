@@ -223,6 +223,10 @@ def test_tls_and_users(tmp_path: Path) -> None:
         with pytest.raises(ringlite.Error, match="not authorized"):
             report.execute("DELETE FROM t")
         report.close()
+        # That ends the login of the idle connection.
+        run("user", "remove", *add[2:], str(node.address), "report")
+        run(*add, str(node.address), "report", "--password-from=password", "--grant=read")
+        assert ids(ringlite.connect(url.format(quote(password, safe="")))) == [1]
         with pytest.raises(ringlite.Error, match="password") as rejected:
             ids(ringlite.connect(url.format("s3cret")))
         assert not isinstance(rejected.value, ringlite.RetryableError)

@@ -34,6 +34,17 @@ pub(super) struct OverSocket {
     pub(super) position: Option<Position>,
     /// Whether no statement has run yet. The database of an idle connection may have been dropped.
     is_new: bool,
+    login: Login,
+}
+
+/// The login of an idle connection may have ended, as when its password is set again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Login {
+    Valid,
+    /// The connection was idle, and has had no request since.
+    Unchecked,
+    /// That request was denied, so the next connection is a new one.
+    Doubtful,
 }
 
 impl OverSocket {
@@ -47,6 +58,7 @@ impl OverSocket {
             interrupter: SocketInterrupter::default(),
             position: None,
             is_new: true,
+            login: Login::Valid,
         }
     }
 
@@ -65,8 +77,11 @@ impl OverSocket {
     /// Takes an idle connection, or opens one.
     pub(super) fn open(&mut self, settings: &Settings) -> Attempted<()> {
         self.disconnect();
-        let idle = idle::take(&self.target, self.scope.options);
-        let mut socket = match idle.and_then(|mut socket| socket.reset().then_some(socket)) {
+        let take = || idle::take(&self.target, self.scope.options);
+        let idle = (self.login != Login::Doubtful).then(take).flatten();
+        let idle = idle.and_then(|mut socket| socket.reset().then_some(socket));
+        self.login = idle.as_ref().map_or(Login::Valid, |_| Login::Unchecked);
+        let mut socket = match idle {
             Some(socket) => socket,
             None => Socket::dial(&self.target, self.scope.options, self.is_new)?,
         };
@@ -129,10 +144,16 @@ impl OverSocket {
                 ..
             }
         );
-        if is_gone || socket.wire.has_ended() {
+        let is_denied = matches!(&delivery, Delivery::Replied { reply: Err(error), .. }
+            if error.code() == ffi::SQLITE_AUTH);
+        self.login = match self.login {
+            Login::Unchecked if is_denied => Login::Doubtful,
+            _ => Login::Valid,
+        };
+        if is_gone || self.login == Login::Doubtful || socket.wire.has_ended() {
             self.disconnect();
         }
-        if is_gone && self.is_new {
+        if is_gone && self.is_new || self.login == Login::Doubtful {
             return Delivery::Unsent;
         }
         self.is_new &= self.socket.is_none();

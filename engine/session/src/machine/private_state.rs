@@ -150,7 +150,8 @@ impl PrivateState {
             match Change::of(statement) {
                 Some(Change::Create(object)) => self.set(Part::Temporary(object), session),
                 Some(Change::Rename { from, to }) => {
-                    if self.drop_object(session, |object| *object == from) {
+                    let is_temporary = self.drop_object(session, |object| *object == from);
+                    if is_temporary {
                         self.set(Part::Temporary(to), session);
                     }
                 }

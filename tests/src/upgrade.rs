@@ -56,7 +56,7 @@ struct Upgrade<'a> {
 ///
 /// # Panics
 /// If a row is lost, forwarding between the versions fails, the way back is closed before the last
-/// upgrade, or an older node is let in after it.
+/// upgrade, or a node with an older format level is let in after it.
 pub fn upgrade(
     directory: &Path,
     [older, newer]: [&Version; 2],
@@ -92,10 +92,19 @@ pub fn upgrade(
     upgrade.keep_copy(order[2], &kept);
     pauses.push(upgrade.change(order[2], newer));
     upgrade.wait_until_raised();
+    let is_raised = older_level < u64::from(FormatLevel::NEWEST.0);
+    if !is_raised {
+        // With the same format level, the way back stays open.
+        for version in [older, newer] {
+            pauses.push(upgrade.change(order[0], version));
+        }
+    }
     upgrade.forwarding.finish(&upgrade.nodes);
-    upgrade.check_refused_directory(order[0]);
-    upgrade.check_refused_newcomer(&directory.join("newcomer"));
-    upgrade.check_refused_member(order[2], &kept);
+    if is_raised {
+        upgrade.check_refused_directory(order[0]);
+        upgrade.check_refused_newcomer(&directory.join("newcomer"));
+        upgrade.check_refused_member(order[2], &kept);
+    }
     upgrade.check_rows();
     let Upgrade { nodes, oracle, .. } = &mut upgrade;
     guard(

@@ -18,7 +18,7 @@ use super::look_ahead::Rest;
 use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
 use super::request::{Condition, Request, Sql, Statement, Step};
 use super::script::next_part;
-use super::streams::Stream;
+use super::streams::{Abort, Stream};
 use crate::Http;
 use crate::pacer::Pacer;
 use crate::requests::RequestContext;
@@ -220,7 +220,7 @@ impl<'a> Execution<'a> {
     }
 
     fn new_chain(&self, first: Prepared) -> Chain {
-        match self.may_chain && !self.stream.is_aborted && !self.missing.is_open() {
+        match self.may_chain && self.stream.abort.is_none() && !self.missing.is_open() {
             true => Chain::new(first, self.stream.in_transaction()),
             false => Chain::of_one(first),
         }
@@ -244,7 +244,9 @@ impl<'a> Execution<'a> {
             has_failed |= matches!(outcomes.last(), Some(Some(Err(_))));
             self.pacer.yield_if_due().await;
             if !is_due(step, &outcomes, self.is_autocommit()) {
-                if has_failed || self.missing.is_open() {
+                // It counts if only a failure has prevented it.
+                let is_missing = self.missing.is_open();
+                if (has_failed || is_missing) && is_due(step, &[], !is_missing) {
                     self.note_not_run(&step.stmt);
                 }
                 outcomes.push(None);
@@ -361,9 +363,10 @@ impl<'a> Execution<'a> {
         let (is_long, first) = (chain.steps.len() > 1, &chain.steps[0]);
         if first.begins() {
             self.missing = Nesting::default();
+            self.stream.abort.take_if(|abort| *abort == Abort::AtBegin);
         }
         let outcomes = match &chain.steps[..] {
-            [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
+            [first, ..] if self.stream.abort.is_some() => vec![self.run_aborted(first)],
             _ if self.missing.is_open() && !first.ends() => vec![Err(Problem::begin_failed())],
             [_] if chain.locks_early && self.is_autocommit() => {
                 Box::pin(self.begin_with_lock(chain)).await?
@@ -383,8 +386,9 @@ impl<'a> Execution<'a> {
     async fn begin_with_lock(&mut self, begin: Chain) -> Attempted<Vec<Outcome>> {
         let immediate = Prepared::without_values("BEGIN IMMEDIATE".into(), BatchUse::Both);
         let outcomes = self.run_in_session(Chain::of_one(immediate)).await?;
-        self.stream.is_aborted = matches!(&outcomes[0], Err(it) if it.code == "SQLITE_BUSY");
-        match outcomes[0].is_ok() || self.stream.is_aborted || self.stream.session.is_none() {
+        let has_timed_out = matches!(&outcomes[0], Err(it) if it.code == "SQLITE_BUSY");
+        self.stream.abort = has_timed_out.then_some(Abort::AtBegin);
+        match outcomes[0].is_ok() || has_timed_out || self.stream.session.is_none() {
             true => Ok(outcomes),
             false => self.run_in_session(begin).await,
         }
@@ -393,7 +397,7 @@ impl<'a> Execution<'a> {
     /// Only a rollback succeeds after an error has ended the transaction. The client may already
     /// have sent more of it, which must not autocommit.
     fn run_aborted(&mut self, prepared: &Prepared) -> Outcome {
-        self.stream.is_aborted = !prepared.ends();
+        self.stream.abort.take_if(|_| prepared.ends());
         match prepared.kind {
             StatementKind::Rollback if prepared.ends() => prepared.outcome(done(), |_| {}),
             _ => Err(Problem::transaction_aborted()),
@@ -445,10 +449,11 @@ impl<'a> Execution<'a> {
         let is_open = (self.stream.session.as_ref()).map(StreamSession::in_transaction);
         let has_failed = matches!(results.last(), Some((StatementResult::Failed(_), _)));
         self.stream.is_read_only = is_read_only && is_open == Some(true);
-        self.stream.is_aborted = has_failed
+        let is_aborted = has_failed
             && (was_open || only_begins || results.len() > 1)
             && is_open == Some(false)
             && !chain.steps[results.len() - 1].commits();
+        self.stream.abort = is_aborted.then_some(Abort::Later);
         match memory.bytes() {
             bytes @ ..=SHARED_RESULT_BYTES_MAX => self.result_bytes += bytes,
             bytes => {

@@ -36,14 +36,22 @@ pub(super) struct Stream {
     pub(super) texts: HashMap<i32, Arc<str>>,
     /// Whether the open transaction began with `READONLY`.
     pub(super) is_read_only: bool,
-    /// Whether an error has rolled back a transaction that the client has not ended yet.
-    pub(super) is_aborted: bool,
+    /// Set if an error has rolled back a transaction that the client has not ended yet.
+    pub(super) abort: Option<Abort>,
+}
+
+/// Where a transaction has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Abort {
+    /// The client may retry its `BEGIN` without a rollback.
+    AtBegin,
+    Later,
 }
 
 impl Stream {
     /// As the client sees it.
     pub(super) fn in_transaction(&self) -> bool {
-        self.is_aborted || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
+        self.abort.is_some() || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
     }
 
     fn state(&self) -> State {
@@ -188,7 +196,7 @@ impl Streams {
             session: Some(StreamSession::new(owner.0, owner.1, counts)),
             texts: HashMap::new(),
             is_read_only: false,
-            is_aborted: false,
+            abort: None,
         };
         Ok(self.new_lease(stream, place, continued))
     }

@@ -187,12 +187,18 @@ fn the_statements_behind_a_failed_begin_do_not_autocommit() {
     );
     // The client has now seen the errors.
     run(&address, &answer.json()["baton"], &[insert]);
+    let if_open = json!({"type": "not", "cond": {"type": "is_autocommit"}});
     let unreached = json!({"type": "sequence", "sql": "CREATE TABLE t (a); BEGIN"});
     for begin in [
         unreached,
         json!({"type": "batch", "batch": {"steps": [
             {"stmt": {"sql": "CREATE TABLE t (a)"}},
             {"stmt": {"sql": "BEGIN"}, "condition": {"type": "ok", "step": 0}},
+        ]}}),
+        json!({"type": "batch", "batch": {"steps": [
+            {"stmt": {"sql": "BEGIN SOON"}},
+            {"stmt": {"sql": "ROLLBACK"},
+             "condition": {"type": "and", "conds": [{"type": "error", "step": 0}, if_open]}},
         ]}}),
         execute("BEGIN; SELECT 1"),
         execute("SAVEPOINT a-b"),
@@ -201,7 +207,6 @@ fn the_statements_behind_a_failed_begin_do_not_autocommit() {
         assert_eq!(codes(&answer)[1], skipped);
     }
     // Without a failure, the client has chosen to skip it.
-    let if_open = json!({"type": "not", "cond": {"type": "is_autocommit"}});
     let steps = json!([
         {"stmt": {"sql": "SAVEPOINT s"}, "condition": if_open},
         {"stmt": {"sql": insert}},

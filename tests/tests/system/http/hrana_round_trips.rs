@@ -250,6 +250,11 @@ fn a_transaction_whose_first_write_does_not_get_the_lock_never_autocommits() {
     run(address, &holder, &[execute("ROLLBACK")]);
     let later = post(address, &timed_out["baton"], &[execute(INSERT)]);
     assert_eq!(later["results"][0]["error"]["code"], "SQLITE_ABORT");
+    run(
+        address,
+        &later["baton"],
+        &["BEGIN", "ROLLBACK"].map(execute),
+    );
     let retried = run(address, &refused["baton"], &[execute(INSERT)]);
     assert_eq!(values(address, "SELECT count(*) FROM t"), json!([[0]]));
     run(address, &retried, &[execute("COMMIT")]);

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::Http;
 use super::operations::{bad_request, leading_shard};
-use super::requests::{RequestContext, database_of, json_response};
+use super::requests::{RequestContext, database_of, json_response, status_of};
 use super::responses::{Response, plain};
 use super::scratch::ScratchFile;
 
@@ -62,9 +62,8 @@ pub(super) async fn run(
             }
             counts.into()
         }
-        Err(error @ (Error::Sqlite { .. } | Error::Misuse { .. })) => return Err(error),
         // A part of the script may be committed, so the status must not invite a retry.
-        Err(error) if load.has_run => {
+        Err(error) if would_invite_retry(&error, load.has_run) => {
             let text = format!("the load was aborted and may be partly committed: {error}");
             return Ok(plain(StatusCode::CONFLICT, text));
         }
@@ -154,6 +153,16 @@ impl Load<'_> {
             _ => {}
         }
         Ok(None)
+    }
+}
+
+/// A full disk and the client's own errors keep their status.
+fn would_invite_retry(error: &Error, has_run: bool) -> bool {
+    match error {
+        Error::Sqlite { .. } | Error::Misuse { .. } => {
+            status_of(error) == StatusCode::INTERNAL_SERVER_ERROR
+        }
+        _ => has_run,
     }
 }
 

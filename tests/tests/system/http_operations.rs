@@ -315,6 +315,8 @@ fn a_script_is_loaded_in_batches_and_a_truncated_one_is_rolled_back() {
         load(format!("{start}{end}").as_bytes()).expect(400);
     }
     load(b"").expect(400);
+    let endless = "WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n";
+    call(&addresses[1], "POST /db/load?db_timeout=50ms", endless).expect(409);
     let failed = load(format!("{start}INSERT INTO missing VALUES(1);\nCOMMIT;").as_bytes()).json();
     assert_eq!(failed["results"][0]["error"], "no such table: missing");
     assert_eq!(value("SELECT count(*) FROM sqlite_schema"), 0);

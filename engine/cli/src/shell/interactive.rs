@@ -1,6 +1,7 @@
 //! The interactive mode of the shell.
 
 use std::{
+    fmt::Display,
     fs,
     io::stdin,
     mem::take,
@@ -18,7 +19,7 @@ use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history
 use super::{
     Shell, ShellError, command,
     editor::Assistant,
-    session::{Printed, Session},
+    session::{Printed, Session, StatementError},
 };
 use crate::{output::report, rows, tell};
 
@@ -91,10 +92,7 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
             match command::run(shell, &command) {
                 Ok(command::Next::GoOn) => {}
                 Ok(command::Next::Quit) => return Ok(()),
-                Err(error) => {
-                    report(format_args!("Error: {error}"));
-                    discard_typed_ahead(editor)?;
-                }
+                Err(error) => report_failure(editor, &error)?,
             }
             continue;
         }
@@ -105,19 +103,34 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
         } else {
             let _ = editor.add_history_entry(take(&mut entry));
         }
-        if !statements.iter().all(|sql| run_statement(shell, sql)) {
+        if let Err(error) = statements
+            .iter()
+            .try_for_each(|sql| run_statement(shell, sql))
+        {
             // The rest of an incomplete statement may be among the discarded lines.
             script.clear();
             entry.clear();
-            discard_typed_ahead(editor)?;
+            report_failure(editor, &error)?;
         }
     }
 }
 
+/// Discards first, so that a line which responds to the error runs.
+fn report_failure(editor: &mut Editor, error: &impl Display) -> Result<(), ShellError> {
+    let has_discarded = discard_typed_ahead(editor);
+    report(format_args!("Error: {error}"));
+    if has_discarded? {
+        report(format_args!(
+            "the lines that were entered meanwhile have not run"
+        ));
+    }
+    Ok(())
+}
+
 /// Lines that were typed or pasted before the user saw an error rely on success. After a rollback
 /// they would autocommit. They are in the terminal or in the editor's buffer, which only a new
-/// editor lacks.
-fn discard_typed_ahead(editor: &mut Editor) -> Result<(), ShellError> {
+/// editor lacks. Returns whether the terminal had any.
+fn discard_typed_ahead(editor: &mut Editor) -> Result<bool, ShellError> {
     let (config, history) = (editor.config_mut().clone(), take(editor.history_mut()));
     *editor = Editor::with_history(config, history).map_err(ShellError::Terminal)?;
     let discard = || {
@@ -125,14 +138,10 @@ fn discard_typed_ahead(editor: &mut Editor) -> Result<(), ShellError> {
         let has_input = rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0);
         tcflush(stdin(), QueueSelector::IFlush).is_ok() && has_input
     };
-    if discard() {
-        // The terminal holds only a part of a long paste.
-        while discard() {}
-        report(format_args!(
-            "the lines that were entered meanwhile have not run"
-        ));
-    }
-    Ok(())
+    let has_discarded = discard();
+    // The terminal holds only a part of a long paste.
+    while has_discarded && discard() {}
+    Ok(has_discarded)
 }
 
 /// The command that a line is. The words by which people look for help or the way out are no SQL.
@@ -144,20 +153,13 @@ fn command_in(line: &str) -> Option<String> {
     }
 }
 
-/// Runs a statement; whether it has worked.
-fn run_statement(shell: &mut Shell, sql: &str) -> bool {
+fn run_statement(shell: &mut Shell, sql: &str) -> Result<(), StatementError> {
     let started = Instant::now();
-    let printed = match shell.run_statement(sql) {
-        Ok(printed) => printed,
-        Err(error) => {
-            report(format_args!("Error: {error}"));
-            return false;
-        }
-    };
+    let printed = shell.run_statement(sql)?;
     let elapsed = (shell.has_timer != Some(false)).then(|| started.elapsed());
     let changes = changes(&mut shell.session, sql);
     tell(format_args!("{}", summary(printed, changes, elapsed)));
-    true
+    Ok(())
 }
 
 /// How many rows the statement has changed that has just run, if it is of a kind that does.

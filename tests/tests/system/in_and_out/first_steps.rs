@@ -1,9 +1,9 @@
 //! Commands that new users try first.
 
-use ringlite_tests::nodes::wait_until;
+use ringlite_tests::nodes::{Nodes, wait_until};
 
 use super::terminal::Terminal;
-use super::{Desk, assert_told};
+use super::{Desk, PROGRAM, assert_told};
 
 #[test]
 fn a_new_database_is_reported_once() {
@@ -57,6 +57,40 @@ fn a_line_that_is_typed_before_its_transaction_fails_does_not_autocommit() {
     shell.wait_for(|line| line.starts_with("main.db>"));
     assert!(shell.text().contains("have not run"), "{}", shell.text());
     assert!(shell.enter("SELECT * FROM t;").contains("0 rows"));
+}
+
+#[test]
+fn the_rest_of_a_long_paste_does_not_autocommit() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a UNIQUE)").succeeded();
+    let mut shell = Terminal::start(desk.command("exec $R shell $A"));
+    let mut paste = "BEGIN;\rINSERT OR ROLLBACK INTO t VALUES (1), (1);\r".to_owned();
+    // That is more than the editor and the terminal can hold.
+    paste += &"INSERT INTO t VALUES (NULL);\r".repeat(1_500);
+    shell.press(&paste);
+    shell.wait_for_text("have not run");
+    shell.wait_for(|line| line == "main.db> ");
+    assert_eq!(desk.script("SELECT count(*) FROM t").succeeded(), "0\n");
+}
+
+#[test]
+fn a_file_is_not_loaded_into_a_permanent_table_in_place_of_a_lost_temporary_one() {
+    let desk = Desk::new();
+    desk.write("rows.sql", "INSERT INTO t VALUES (1);\n".repeat(50));
+    desk.write("rows.csv", "a\n1\n");
+    let mut nodes = Nodes::start(PROGRAM, desk.directory.path(), &[]);
+    let command = format!("exec $R shell {}", nodes.addresses()[0]);
+    let mut shell = Terminal::start(desk.command(&command));
+    shell.enter("CREATE TABLE t (a);");
+    for load in [".read rows.sql", ".import rows.csv t"] {
+        shell.enter("CREATE TEMP TABLE t (a);");
+        nodes.kill(0);
+        nodes.restart(0);
+        shell.enter("SELECT 1;");
+        let printed = shell.enter(load);
+        assert!(printed.contains("no such table: t"), "{printed}");
+        assert!(shell.enter("SELECT * FROM main.t;").contains("0 rows"));
+    }
 }
 
 #[test]

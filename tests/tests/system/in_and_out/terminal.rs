@@ -115,6 +115,13 @@ impl Terminal {
         }
     }
 
+    /// Waits until these words are on the screen.
+    pub(super) fn wait_for_text(&mut self, words: &str) {
+        while !self.text().contains(words) {
+            self.take_more();
+        }
+    }
+
     pub(super) fn text(&self) -> String {
         self.parser.screen().contents()
     }

@@ -400,6 +400,13 @@ impl ClientMachine {
     ) {
         let (state, traits) = (&mut self.private_state, call.traits);
         let has_run = reply.is_some_and(|reply| !matches!(reply, Reply::NotCommitted));
+        let is_undoable = call.member.is_some() && !call.may_commit;
+        match transaction {
+            Some(TransactionState::None) if is_undoable => state.discard_new(),
+            // The end of the previous transaction may have gone unreported.
+            Some(TransactionState::Begun) => state.end_transaction(session, false),
+            _ => {}
+        }
         if (has_run || traits.is_script) && !traits.is_read {
             let rowid = match reply {
                 Some(Reply::Executed(executed)) => Some(executed.last_insert_rowid),
@@ -407,7 +414,7 @@ impl ClientMachine {
             };
             state.note_counts(session, &call.sql, rowid);
             if traits.may_change_schema {
-                state.note_schema(session, &call.sql);
+                state.note_schema(session, &call.sql, is_undoable);
             }
         }
         if transaction == Some(TransactionState::None) {

@@ -1,7 +1,6 @@
 //! The temporary objects that a statement creates or may name, judging by its text. All names are
 //! in lower case.
 
-use crate::statement_text::first_keyword;
 use crate::tokens::{is_one_of, tokens, unquoted};
 
 /// Enough for the head of a trigger on a few columns.
@@ -94,11 +93,8 @@ pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
         "IGNORE", "REPLACE", "ROLLBACK", "ANALYZE", "REINDEX",
     ];
     const AFTER_FROM: &[&str] = &["SELECT", "VALUES", "WHERE", "GROUP", "ORDER", "RETURNING"];
-    let also_before: &[&str] = match first_keyword(statement) {
-        verb if is(verb, "CREATE") => &["ON"],
-        verb if is(verb, "PRAGMA") => &["(", "="],
-        _ => &[],
-    };
+    let mut head = tokens(statement).take(3);
+    let is_on_table = head.any(|token| is_one_of(token, &["INDEX", "TRIGGER"]));
     // For each depth of parentheses, whether it is a list of tables.
     let (mut previous, mut lists_tables) = ("", vec![false]);
     let tokens = tokens(statement).take_while(|token| *token != ";");
@@ -112,7 +108,7 @@ pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
             ")" => drop(lists_tables.pop()),
             _ => {}
         }
-        (is_listed || is_one_of(before, BEFORE_TABLE) || is_one_of(before, also_before))
+        (is_listed || is_one_of(before, BEFORE_TABLE) || is_on_table && is(before, "ON"))
             .then(|| name_of(token))
     })
 }
@@ -161,7 +157,8 @@ mod tests {
             ("UPDATE OR IGNORE t SET a = 1", true),
             ("SELECT 1 IN t", true),
             ("CREATE UNIQUE INDEX i ON t (a)", true),
-            ("PRAGMA table_info(t)", true),
+            ("CREATE VIEW v AS SELECT 1 FROM u JOIN w t ON t.a", false),
+            ("PRAGMA table_info(t)", false),
             (
                 "SELECT a, t, count(*) AS t FROM u, f(t, t), main.t ORDER BY a, t",
                 false,

@@ -169,6 +169,8 @@ fn a_handle_reads_what_is_its_own() {
     assert_eq!(one("INSERT INTO main.t (x) VALUES (3) RETURNING x"), 3);
     for (sql, expected) in [
         ("SELECT count(*) FROM t", 2),
+        ("SELECT count(*) FROM temp.t", 2),
+        ("SELECT count(*) FROM sqlite_temp_master", 1),
         ("SELECT last_insert_rowid()", 8),
     ] {
         let rows = database.query_with(ReadLevel::LOCAL, sql, ()).unwrap();

@@ -18,6 +18,7 @@ use super::destination::Destination;
 
 const ROWID: &str = "last_insert_rowid";
 const CHANGES: &str = "changes";
+const TEMPORARY_SCHEMA: [&str; 3] = ["temp", "sqlite_temp_master", "sqlite_temp_schema"];
 
 /// A part of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +74,10 @@ impl<'a> Statement<'a> {
         })
     }
 
+    fn names(&self, table: &str) -> bool {
+        (self.tables.get_or_init(|| table_names(self.sql).collect())).contains(table)
+    }
+
     fn needs(&self, part: &Part) -> bool {
         match part {
             // A trigger or view calls it only later.
@@ -84,7 +89,7 @@ impl<'a> Statement<'a> {
             Part::Temporary(Object {
                 table,
                 trigger: None,
-            }) => (self.tables.get_or_init(|| table_names(self.sql).collect())).contains(table),
+            }) => self.names(table),
             Part::Temporary(Object { table, .. }) => self.written.as_ref() == Some(table),
         }
     }
@@ -105,8 +110,10 @@ struct Held {
     part: Part,
     /// `None` if it belongs to a session of another machine.
     session: Option<Destination>,
-    /// Whether the open transaction has dropped it.
-    is_dropped: bool,
+    /// The session whose open transaction has dropped it.
+    dropped_by: Option<Destination>,
+    /// Whether the open transaction has created it.
+    is_new: bool,
 }
 
 /// The parts that the caller's statements may have set, with their sessions.
@@ -117,8 +124,10 @@ impl PrivateState {
     /// The same state, as seen from a session that replaces all of these.
     pub(crate) fn as_lost(&self) -> Self {
         let lose = |held: &Held| Held {
+            part: held.part.clone(),
             session: None,
-            ..held.clone()
+            dropped_by: None,
+            is_new: false,
         };
         Self(self.0.iter().map(lose).collect())
     }
@@ -127,9 +136,13 @@ impl PrivateState {
         (self.0.iter()).any(|held| matches!(held.part, Part::Temporary(_)))
     }
 
-    /// Whether these statements need any part, lost or not.
+    /// Whether these statements need any part, lost or not, or may read the temporary schema.
     pub(crate) fn is_needed_by(&self, sql: &str) -> bool {
-        Statement::all_of(sql).any(|it| self.0.iter().any(|held| it.needs(&held.part)))
+        Statement::all_of(sql).any(|it| {
+            is_one_of(first_keyword(it.sql), &["PRAGMA"])
+                || TEMPORARY_SCHEMA.iter().any(|name| it.names(name))
+                || self.0.iter().any(|held| it.needs(&held.part))
+        })
     }
 
     /// Records the counts of statements that may have run. `rowid` is the session's
@@ -139,20 +152,21 @@ impl PrivateState {
         for part in names.into_iter().flatten().map(Part::Count) {
             let is_held = |held: &Held| held.part == part && held.session == Some(session);
             if !self.0.iter().any(is_held) && Statement::all_of(sql).any(|it| it.sets(&part)) {
-                self.set(part, session);
+                self.set(part, session, false);
             }
         }
     }
 
-    /// Records the temporary objects of statements that may have run.
-    pub(super) fn note_schema(&mut self, session: Destination, sql: &str) {
+    /// Records the temporary objects of statements that may have run. `is_undoable` says that
+    /// they have run in a transaction which they cannot have committed.
+    pub(super) fn note_schema(&mut self, session: Destination, sql: &str, is_undoable: bool) {
         for statement in statement_texts(sql) {
             match Change::of(statement) {
-                Some(Change::Create(object)) => self.set(Part::Temporary(object), session),
+                Some(Change::Create(object)) => self.create(object, session, is_undoable),
                 Some(Change::Rename { from, to }) => {
                     let is_temporary = self.drop_object(session, |object| *object == from);
                     if is_temporary {
-                        self.set(Part::Temporary(to), session);
+                        self.create(to, session, is_undoable);
                     }
                 }
                 Some(Change::DropTable(name)) => {
@@ -170,17 +184,23 @@ impl PrivateState {
         }
     }
 
-    /// Applies or undoes the drops of a session's transaction.
+    /// Forgets the objects of a transaction that has certainly been rolled back.
+    pub(super) fn discard_new(&mut self) {
+        self.0.retain(|held| !held.is_new);
+    }
+
+    /// Applies or undoes the drops of a session's transaction. Its new objects may still exist.
     pub(super) fn end_transaction(&mut self, session: Destination, has_committed: bool) {
         self.0.retain_mut(|held| {
-            let is_dropped = std::mem::take(&mut held.is_dropped);
-            !(is_dropped && has_committed && held.session == Some(session))
+            held.is_new = false;
+            held.dropped_by.take() != Some(session) || !has_committed
         });
     }
 
     /// A part that these statements need, and that `session` lacks.
     pub(super) fn find_loss(&self, session: Destination, sql: &str) -> Option<Part> {
-        let lost = self.0.iter().filter(|held| held.session != Some(session));
+        let is_lost = |held: &&Held| ![held.session, held.dropped_by].contains(&Some(session));
+        let lost = self.0.iter().filter(is_lost);
         let mut lost = Vec::from_iter(lost.map(|held| &held.part));
         let mut statements = Statement::all_of(sql);
         while !lost.is_empty() {
@@ -198,12 +218,19 @@ impl PrivateState {
         self.0.retain(|held| held.part != *part);
     }
 
-    fn set(&mut self, part: Part, session: Destination) {
-        self.forget(&part);
+    fn create(&mut self, object: Object, session: Destination, is_undoable: bool) {
+        // A rollback brings back an earlier object of this name, which may be a lost one.
+        self.drop_object(session, |earlier| *earlier == object);
+        self.set(Part::Temporary(object), session, is_undoable);
+    }
+
+    fn set(&mut self, part: Part, session: Destination, is_new: bool) {
+        (self.0).retain(|held| held.part != part || is_new && !held.is_new);
         self.0.push(Held {
             part,
             session: Some(session),
-            is_dropped: false,
+            dropped_by: None,
+            is_new,
         });
     }
 
@@ -212,7 +239,7 @@ impl PrivateState {
         let mut is_found = false;
         for held in &mut self.0 {
             if matches!(&held.part, Part::Temporary(object) if matches(object)) {
-                (held.session, held.is_dropped, is_found) = (Some(session), true, true);
+                (held.dropped_by, is_found) = (Some(session), true);
             }
         }
         is_found
@@ -239,7 +266,7 @@ mod tests {
                       CREATE TEMP TRIGGER audit AFTER DELETE ON watched BEGIN SELECT 1; END";
         let mut state = PrivateState::default();
         state.note_counts(OLD, before, None);
-        state.note_schema(OLD, before);
+        state.note_schema(OLD, before, false);
         state.end_transaction(OLD, true);
         for (sql, fails) in [
             ("SELECT 1; INSERT INTO \"T\" VALUES (1)", true),
@@ -285,6 +312,32 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_table_stays_lost_if_its_drop_is_rolled_back() {
+        let mut state = PrivateState::default();
+        state.note_schema(OLD, "CREATE TEMP TABLE t (a)", false);
+        state.note_schema(NEW, "DROP TABLE IF EXISTS temp.t", true);
+        assert_eq!(state.find_loss(NEW, "DELETE FROM t"), None);
+        state.end_transaction(NEW, false);
+        assert!(state.find_loss(NEW, "DELETE FROM t").is_some());
+    }
+
+    #[test]
+    fn a_rollback_undoes_a_creation() {
+        for has_existed in [false, true] {
+            let (mut state, create) = (PrivateState::default(), "CREATE TEMP TABLE t (a)");
+            if has_existed {
+                state.note_schema(OLD, create, false);
+            }
+            state.note_schema(NEW, create, true);
+            assert_eq!(state.find_loss(NEW, "DELETE FROM t"), None);
+            state.discard_new();
+            state.end_transaction(NEW, false);
+            assert_eq!(state.has_temporary_objects(), has_existed);
+            assert_eq!(state.find_loss(NEW, "DELETE FROM t").is_some(), has_existed);
+        }
+    }
+
+    #[test]
     fn a_drop_counts_only_if_it_commits() {
         for (then, has_committed, stays) in [
             ("", true, false),
@@ -292,8 +345,12 @@ mod tests {
             ("ROLLBACK TO s", true, true),
         ] {
             let mut state = PrivateState::default();
-            state.note_schema(OLD, "CREATE TEMP TABLE t (a); SAVEPOINT s; DROP TABLE t");
-            state.note_schema(OLD, then);
+            state.note_schema(
+                OLD,
+                "CREATE TEMP TABLE t (a); SAVEPOINT s; DROP TABLE t",
+                false,
+            );
+            state.note_schema(OLD, then, false);
             state.end_transaction(OLD, has_committed);
             assert_eq!(state.has_temporary_objects(), stays);
         }

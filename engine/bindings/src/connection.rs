@@ -15,7 +15,7 @@ use ringlite::{Position, ReadLevel, Rows, StatementKind, StatementText, Value};
 use ringlite_node::shard;
 use ringlite_replica::request::{Executed, SessionOptions, Work};
 use ringlite_session::NetworkSession;
-use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::statement_text::{first_keyword, may_leave_transaction_open};
 use ringlite_syntax::tokens::is_one_of;
 
 use self::streaming::Stream;
@@ -288,12 +288,13 @@ impl Connection {
         self.interrupter.is_set.store(false, Ordering::Relaxed);
         let mut is_callers_transaction = self.in_transaction();
         let mut may_have_committed = false;
+        let is_left_open = may_leave_transaction_open(sql);
         let ran = StatementText::all(sql).try_for_each(|text| {
             if waiting.is_stopped() || self.interrupter.is_set.load(Ordering::Relaxed) {
                 return Err(interrupted());
             }
             let text = text?;
-            self.is_private = !is_callers_transaction;
+            self.is_private = !is_callers_transaction && !is_left_open;
             self.query(&text, Vec::new(), waiting)?;
             is_callers_transaction &= self.in_transaction();
             may_have_committed |= !self.in_transaction() && text.kind() != StatementKind::Select;
@@ -334,8 +335,12 @@ impl Connection {
     /// # Errors
     /// Those of [`Connection::begin`].
     pub fn begin_implicitly(&mut self, waiting: &mut Waiting) -> Result<()> {
+        self.privately(|this| this.begin(waiting))
+    }
+
+    fn privately(&mut self, begin: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         self.is_private = true;
-        let begun = self.begin(waiting);
+        let begun = begin(self);
         self.is_private = false;
         begun
     }
@@ -365,6 +370,7 @@ impl Connection {
         {
             self.replace_session(|_| {});
         }
+        self.is_private = false;
     }
 
     fn control(&mut self, sql: &str, waiting: &mut Waiting) -> Result<()> {

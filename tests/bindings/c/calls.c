@@ -6,6 +6,7 @@
 #include <math.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/syscall.h>
 
 static const char ENDLESS[] =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
@@ -131,6 +132,50 @@ static void threads_share_a_connection(ringlite_connection *db) {
     CHECK(integer(db, "SELECT count(*) FROM t WHERE name = 'shared'") == 100);
 }
 
+static void *lose_transaction(void *db) {
+    char sql[200];
+    sprintf(sql, "INSERT INTO t (name) %s", ENDLESS);
+    FAILS(run(db, sql), RINGLITE_INTERRUPTED, "interrupted");
+    OK(ringlite_rollback(db));
+    return NULL;
+}
+
+static atomic_long waiting_thread;
+
+static void *insert_in_lost_transaction(void *db) {
+    waiting_thread = syscall(SYS_gettid);
+    FAILS(run(db, "INSERT INTO t (name) VALUES ('late')"), RINGLITE_RETRY, "earlier error");
+    return NULL;
+}
+
+static bool is_blocked(long thread) {
+    char path[64], state = 0;
+    sprintf(path, "/proc/self/task/%ld/stat", thread);
+    FILE *file = fopen(path, "r");
+    CHECK(file && fscanf(file, "%*d %*s %c", &state) == 1);
+    fclose(file);
+    return state == 'S';
+}
+
+// The first thread usually rolls back before the others get the connection.
+static void waiting_threads_fail_with_their_transaction(ringlite_connection *db) {
+    pthread_t threads[4];
+    OK(ringlite_begin(db));
+    clock_t start = clock();
+    CHECK(pthread_create(&threads[0], NULL, lose_transaction, db) == 0);
+    // Only the endless statement uses this much processor time.
+    AWAIT(clock() - start > CLOCKS_PER_SEC / 2);
+    for (int at = 1; at < 4; at++) {
+        waiting_thread = 0;
+        CHECK(pthread_create(&threads[at], NULL, insert_in_lost_transaction, db) == 0);
+        AWAIT(waiting_thread && is_blocked(waiting_thread));
+    }
+    OK(ringlite_interrupt(db));
+    for (int at = 0; at < 4; at++)
+        pthread_join(threads[at], NULL);
+    CHECK(integer(db, "SELECT count(*) FROM t WHERE name = 'late'") == 0);
+}
+
 static void use(ringlite_node *node, const char *database) {
     ringlite_connection *db, *other;
     OK(ringlite_open(node, database, &db));
@@ -142,6 +187,7 @@ static void use(ringlite_node *node, const char *database) {
     a_transaction_is_whole_or_nothing(db, other);
     another_thread_stops_a_statement(db);
     threads_share_a_connection(db);
+    waiting_threads_fail_with_their_transaction(db);
     OK(ringlite_backup(db, database));
     CHECK(access(database, R_OK) == 0);
 

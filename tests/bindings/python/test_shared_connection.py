@@ -49,7 +49,10 @@ def test_a_transaction_within_one_call_does_not_fail_the_waiting_calls(connect: 
     assert ids(db) == [2]
 
 
-def test_a_call_that_waits_behind_a_failed_begin_fails(connect: Connect) -> None:
+@pytest.mark.parametrize("script", [None, "BEGIN IMMEDIATE", "BEGIN; DELETE FROM t"])
+def test_a_call_that_waits_behind_a_failed_begin_fails(
+    connect: Connect, script: str | None
+) -> None:
     db, holder = connect(autocommit=True, timeout=0.05), connect()
     db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
     holder.begin()
@@ -57,7 +60,7 @@ def test_a_call_that_waits_behind_a_failed_begin_fails(connect: Connect) -> None
         waiting = pool.submit(db.execute, "INSERT INTO t VALUES (1)")
         wait_for_lock(waiting)
         with pytest.raises(ringlite.RetryableError):
-            db.begin()
+            db.executescript(script) if script else db.begin()
         holder.rollback()
     assert isinstance(waiting.exception(), ringlite.RetryableError)
     assert ids(db) == []

@@ -32,7 +32,7 @@ impl Connection {
         self.end_stream(waiting);
         let mut stream = Stream::InCallersTransaction;
         if !self.in_transaction() {
-            self.control("BEGIN DEFERRED", waiting)?;
+            self.privately(|this| this.control("BEGIN DEFERRED", waiting))?;
             stream = Stream::InOwnTransaction;
         }
         let work = Work::Query {

@@ -189,6 +189,16 @@ def test_ddl_and_savepoints_roll_back(engine: sa.Engine, level: str) -> None:
     assert ids(engine) == [2, 3]
 
 
+def test_a_savepoint_does_not_hide_why_its_transaction_was_lost(engine: sa.Engine) -> None:
+    with engine.connect() as connection:
+        connection.execute(items.insert().values(id=1))
+        with pytest.raises(exc.IntegrityError), connection.begin_nested():
+            connection.execute(items.insert().prefix_with("OR ROLLBACK").values(id=1))
+        with pytest.raises(exc.OperationalError, match="earlier error"):
+            connection.commit()
+    assert ids(engine) == []
+
+
 def test_autocommit_ends_with_the_checkout(engine: sa.Engine) -> None:
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
         connection.execute(items.insert().values(id=1))

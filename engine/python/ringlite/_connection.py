@@ -17,6 +17,7 @@ from ._errors import Error, NotSupportedError, ProgrammingError
 from ._functions import Definition, callback_threads, check_not_in_callback, is_provided
 from ._open import MAIN, open_session
 from ._settings import Path
+from ._signals import despite_signals
 from ._stream import Stream
 from ._trace import BEGIN, Trace
 from ._types import Parameters
@@ -142,13 +143,12 @@ class Connection:
             raise ProgrammingError("the connection is closed: open another one")
         return self._lock
 
-    @contextlib.contextmanager
-    def _turn_in_transaction(self) -> Iterator[None]:
-        """Holds the lock. Fails if another thread has ended a lost transaction during the wait."""
-        turn, losses = self._turn(), self._session.losses()
-        with turn:
-            self._session.check_losses(losses)
-            yield
+    def _turn_and_losses(self) -> tuple[threading.RLock, int]:
+        """Also returns the count that check_losses takes once the call holds the lock.
+
+        That fails if another thread has ended a lost transaction during the wait.
+        """
+        return self._turn(), self._session.losses()
 
     def _is_aborted(self) -> bool:
         """Whether the transaction has been lost, so that its statements and its commit fail."""
@@ -267,7 +267,9 @@ class Connection:
 
     def _query(self, sql: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
         """Runs the package's own SQL, without converters, factories or an implicit BEGIN."""
-        with self._turn_in_transaction():
+        turn, losses = self._turn_and_losses()
+        with turn:
+            self._session.check_losses(losses)
             return self._idle_session().query(_native.Statement(sql), parameters, True)[1]
 
     @property
@@ -330,7 +332,9 @@ class Connection:
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""
-        with self._turn_in_transaction():
+        turn, losses = self._turn_and_losses()
+        with turn:
+            self._session.check_losses(losses)
             if self._idle_session().in_transaction():
                 if self._trace:
                     self._trace.report("COMMIT")
@@ -430,8 +434,12 @@ class Connection:
         with self._turn():
             return self
 
+    @despite_signals
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        with self._turn() if kind else self._turn_in_transaction():
+        turn, losses = self._turn_and_losses()
+        with turn:
+            if kind is None:
+                self._session.check_losses(losses)
             try:
                 if kind is None:
                     self.commit()

@@ -1,8 +1,8 @@
 """Cursors, as specified by PEP 249."""
 
-import contextlib
 import functools
 import itertools
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -58,10 +58,10 @@ class Cursor:
         self._rows = _NO_ROWS
         self._rowcount = -1
 
-    def _turn(self) -> contextlib.AbstractContextManager[None]:
+    def _turn_and_losses(self) -> tuple[threading.RLock, int]:
         if self._is_closed:
             raise ProgrammingError(_CLOSED)
-        return self._connection._turn_in_transaction()
+        return self._connection._turn_and_losses()
 
     @property
     def connection(self) -> "Connection":
@@ -167,8 +167,10 @@ class Cursor:
         With autocommit and no open transaction, all runs form one transaction.
         """
         connection = self._connection
-        with self._turn():
+        turn, losses = self._turn_and_losses()
+        with turn:
             self._forget()
+            connection._session.check_losses(losses)
             statement = _statement(sql)
             if not statement.changes_rows:
                 raise ProgrammingError(
@@ -196,8 +198,10 @@ class Cursor:
         Each commits separately unless the script starts a transaction. Without autocommit, an open
         transaction is committed first.
         """
-        with self._turn():
+        turn, losses = self._turn_and_losses()
+        with turn:
             self._forget()
+            self._connection._session.check_losses(losses)
             if not self._connection.autocommit:
                 self._connection.commit()
             if self._connection._trace:

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 use ringlite_bindings::{Error, Result, Waiting};
 
 use crate::callback::call;
@@ -114,6 +115,21 @@ pub(crate) fn on_thread<T: Send + 'static>(
             }
         }
     }
+}
+
+/// Calls an `__exit__` method. If that raises an exception which is not the driver's, it may not
+/// even have started, so it is called again with that exception.
+#[pyfunction]
+#[pyo3(signature = (method, *exception))]
+pub(crate) fn end_block(method: &Bound<'_, PyAny>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
+    let py = method.py();
+    call(method, exception).map(drop).or_else(|raised| {
+        let own_error = py.import("ringlite._errors")?.getattr("Error")?;
+        if !raised.is_instance(py, &own_error) {
+            call(method, (raised.get_type(py), raised.value(py), py.None()))?;
+        }
+        Err(raised)
+    })
 }
 
 /// Fails in a process that was forked from one that had started a node.

@@ -22,7 +22,7 @@ mod _native {
     const VERSION: &str = ringlite_bindings::VERSION;
 
     #[pymodule_export]
-    use crate::calls::{check_process, sqlite_version};
+    use crate::calls::{check_process, end_block, sqlite_version};
     #[pymodule_export]
     use crate::changes::{Changes, wait_for_change};
     #[pymodule_export]

@@ -4,8 +4,10 @@ import concurrent.futures
 import contextlib
 import os
 import signal
+import sys
 import threading
 import time
+import types
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -41,6 +43,22 @@ def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert_ctrl_c_stops(lambda: db.execute(f"INSERT INTO t (id) {ENDLESS}"))
     db.rollback()
     assert (ids(db), db.execute("SELECT * FROM of_this_session").fetchall()) == ([], [])
+
+
+def test_a_signal_at_the_end_of_a_block_rolls_it_back(db: ringlite.Connection) -> None:
+    def interrupt(frame: types.FrameType, event: str, _: object) -> None:
+        # Python removes a profiler that has raised an exception.
+        if (event, frame.f_code.co_name) == ("call", "__exit__"):
+            raise KeyboardInterrupt
+
+    def insert_in_a_block() -> None:
+        with db:
+            db.execute("INSERT INTO t (id) VALUES (1)")
+            sys.setprofile(interrupt)
+
+    with pytest.raises(KeyboardInterrupt):
+        insert_in_a_block()
+    assert (db.in_transaction, ids(db)) == (False, [])
 
 
 def test_ctrl_c_stops_the_wait_for_a_leader(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 use ringlite::wire::{Request, Response};
 use ringlite::{Client, Value};
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::{Answer, RawConnection};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -80,4 +80,35 @@ fn the_rest_of_a_failed_transaction_does_not_autocommit() {
     }
     let count = holder.query("SELECT count(*) FROM t", &[]).unwrap();
     assert_eq!(count.rows, [[Value::Integer(6)]]);
+}
+
+#[test]
+fn an_error_that_a_closed_query_has_discarded_is_reported_again() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let address = &nodes.addresses()[0];
+    let mut connection = RawConnection::with_database(address, "app");
+    let begin = ["CREATE TABLE t (a)", "BEGIN", INSERT].map(text);
+    assert_eq!(pipeline(&mut connection, &begin), [0; 3]);
+    // The first row fills a batch, and the second takes for ever.
+    let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) \
+               SELECT zeroblob(1000000) FROM n WHERE i < 3";
+    let query = Request::QuerySql {
+        database: 0,
+        sql: sql.to_owned(),
+        parameters: Vec::new(),
+    };
+    assert_eq!(pipeline(&mut connection, &[query]), [0]);
+    wait_until("the next rows", || {
+        let running = nodes.leader().status().unwrap()["running_statements"].take();
+        (running[0]["idle"] == false)
+            .then_some(())
+            .ok_or(running.to_string())
+    });
+    nodes.cluster(&["cancel", "app"]).succeeded();
+    while matches!(connection.hear(), Answer::Response(Response::Rows(_))) {}
+    let close = Request::Interrupt { database: 0 };
+    assert_eq!(pipeline(&mut connection, &[close]), [0]);
+    assert_eq!(pipeline(&mut connection, &[text(INSERT)]), [ABORTED]);
+    assert_eq!(pipeline(&mut connection, &[text(INSERT)]), [0]);
 }

@@ -335,7 +335,10 @@ impl ClientConnection {
             }
             Request::Finalize { statement, .. } => Work::Finalize(StatementId(statement)),
             // Nothing is running: a statement gets its response before the next request is read.
-            Request::Interrupt { .. } => return self.write(Response::Empty).await,
+            Request::Interrupt { .. } => {
+                self.note_interrupt();
+                return self.write(Response::Empty).await;
+            }
             Request::Digest {
                 database,
                 index_min,
@@ -427,6 +430,13 @@ impl ClientConnection {
     async fn until_disconnect<T>(&mut self) -> std::io::Result<T> {
         loop {
             self.incoming.read_early(&self.stream).await?;
+        }
+    }
+
+    /// A client that gets the transaction's state with each response cannot miss a loss.
+    fn note_interrupt(&mut self) {
+        if self.reported_transaction.is_none() {
+            self.pipeline.interrupted();
         }
     }
 
@@ -566,6 +576,9 @@ impl ClientConnection {
                 mut is_interrupted,
                 ..
             } = self.submit_and_wait(ShardRequest::Sql(work)).await?;
+            if is_interrupted {
+                self.note_interrupt();
+            }
             let more = matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete);
             let is_stopped = is_interrupted && matches!(&reply, Err(error) if error.is_interrupt());
             if !more && !is_stopped {

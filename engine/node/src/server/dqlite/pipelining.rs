@@ -3,6 +3,9 @@
 //! dqlite's protocol cannot mark a request as part of a transaction, and the leader reports a loss
 //! only once. The requests that arrive before that report is sent were issued in the transaction,
 //! and must not autocommit.
+//!
+//! A client that closes a query early sends an INTERRUPT, and discards all responses up to the one
+//! for that. If the report was among them, its next statement gets the error instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,6 +24,16 @@ pub(super) struct Pipeline {
     expected: Nesting,
     /// The prepared statements that begin or end a transaction or savepoint.
     controls: HashMap<StatementId, Arc<str>>,
+    report: Report,
+}
+
+/// What has become of a report of the loss that was sent in place of further rows.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Report {
+    #[default]
+    None,
+    Sent,
+    Discarded,
 }
 
 /// A request whose response can report the loss of a transaction.
@@ -51,9 +64,15 @@ impl Pipeline {
 
     /// The error that a request gets instead of running.
     pub(super) fn rejection(&mut self, issued: &Issued) -> Option<Error> {
-        let (Issued::Run(sql), true) = (issued, self.has_lost_transaction()) else {
+        let Issued::Run(sql) = issued else {
             return None;
         };
+        if std::mem::take(&mut self.report) == Report::Discarded {
+            self.expected = Nesting::begun();
+        }
+        if !self.has_lost_transaction() {
+            return None;
+        }
         self.expected.follow(sql.as_deref().unwrap_or_default());
         Some(Error::rolled_back_earlier())
     }
@@ -68,6 +87,7 @@ impl Pipeline {
         self.is_open = state != TransactionState::None;
         match (issued, reply) {
             (Issued::Run(_) | Issued::NextRows, Ok(_)) if !self.is_open => self.forget_loss(),
+            (Issued::NextRows, Err(_)) if self.has_lost_transaction() => self.report = Report::Sent,
             (Issued::Run(Some(sql)), _) => self.expected.follow(&sql),
             (
                 Issued::Prepare(sql),
@@ -90,6 +110,13 @@ impl Pipeline {
     /// Whether the next statement fails, unless the client has waited for the current response.
     pub(super) fn has_lost_transaction(&self) -> bool {
         self.expected.is_open() && !self.is_open
+    }
+
+    /// Takes note of an INTERRUPT.
+    pub(super) fn interrupted(&mut self) {
+        if self.report == Report::Sent {
+            self.report = Report::Discarded;
+        }
     }
 
     /// The client sends its next request only after it has seen the failure.

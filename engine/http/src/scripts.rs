@@ -123,6 +123,10 @@ impl Load<'_> {
 
     /// Returns whether a transaction was open.
     async fn roll_back(&mut self) -> Result<bool> {
+        // After the last commit, a change of the leader must not fail the load.
+        if !self.session.in_transaction() {
+            return Ok(false);
+        }
         self.time_max = None;
         match self.execute(text("ROLLBACK".into(), Vec::new())).await? {
             Some(error) if is_environmental(&error) => Err(error),

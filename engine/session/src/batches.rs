@@ -180,6 +180,11 @@ impl DedicatedSession<'_> {
         opened.await.map(drop)
     }
 
+    /// Whether the last reply has left a transaction open.
+    pub fn in_transaction(&self) -> bool {
+        self.session.in_transaction()
+    }
+
     /// Sends a request to this node's shard.
     ///
     /// # Errors

@@ -93,7 +93,8 @@ impl Problem {
     pub(super) fn key_has_no_effect() -> Self {
         Self::of_request(
             "Idempotency-Key needs format level 9, and a pipeline without a baton that has one \
-             statement or one transactional batch, and then `close`: send that, or omit the header",
+             statement or one transactional batch, and then `close`. The batch may contain only \
+             queries, writes of rows, CREATE, ALTER and DROP: send that, or omit the header",
         )
     }
 

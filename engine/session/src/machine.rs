@@ -180,7 +180,7 @@ impl ClientMachine {
     /// Records that the request of [`Action::Send`] is on its way, so that later calls can follow.
     pub fn sent(&mut self, call: &Call, to: Destination) {
         if matches!(call.stage, Stage::Attempting) {
-            self.order.set_sent_to(call.number, Some(to));
+            self.order.set_sent_to(call.number, to);
         }
     }
 
@@ -381,7 +381,17 @@ impl ClientMachine {
         if let Some((state, _)) = report {
             self.record_private_state(call, to, attempted.as_ref().ok(), state);
         }
+        let rejection = match &attempted {
+            Err(Failure::Final(error)) if is_in_doubt => Some(error.clone()),
+            _ => None,
+        };
         let Some(conclusion) = call.settle(attempted) else {
+            // If it ran now, it would take effect after the call that has followed it.
+            if let Some(error) = rejection.filter(|_| self.order.is_followed(call.number))
+                && let Err(error) = call.prevent_rerun(error)
+            {
+                return call.conclude(Err(error));
+            }
             return (self.order).set_retrying(call.number, call.retry.is_in_doubt());
         };
         if let Some((state, transaction)) = report {
@@ -426,12 +436,17 @@ impl ClientMachine {
     fn checked(&mut self, call: &mut Call, delivery: Delivery) {
         let error = match delivery {
             Delivery::Replied {
+                reply,
                 transaction: Some(TransactionState::Open),
                 ..
             } => {
-                self.view.pass_check();
-                call.stage = Stage::Attempting;
-                return;
+                // A rejected check may have overtaken the dropped request.
+                let Err(error) = reply else {
+                    self.view.pass_check();
+                    call.stage = Stage::Attempting;
+                    return;
+                };
+                error
             }
             Delivery::Replied {
                 reply, transaction, ..

@@ -41,6 +41,8 @@ struct Entry {
     /// Where it is in flight.
     sent_to: Option<Destination>,
     is_retry: bool,
+    /// Whether a later call has been sent after its last attempt.
+    is_followed: bool,
     /// Whether a call that commits its transaction has been sent after it.
     precedes_commit: bool,
     is_waiting: bool,
@@ -108,8 +110,13 @@ impl CallOrder {
         self.change(number, |entry| entry.is_waiting = true);
     }
 
-    pub(super) fn set_sent_to(&mut self, number: u64, to: Option<Destination>) {
-        self.change(number, |entry| entry.sent_to = to);
+    pub(super) fn set_sent_to(&mut self, number: u64, to: Destination) {
+        self.change(number, |entry| {
+            (entry.sent_to, entry.is_followed) = (Some(to), false);
+        });
+        if let Some((_, before)) = self.ordered.range_mut(..number).next_back() {
+            before.is_followed = true;
+        }
         self.wake_first_from(number + 1);
     }
 
@@ -128,6 +135,10 @@ impl CallOrder {
 
     pub(super) fn precedes_commit(&self, number: u64) -> bool {
         (self.ordered.get(&number)).is_some_and(|entry| entry.precedes_commit)
+    }
+
+    pub(super) fn is_followed(&self, number: u64) -> bool {
+        (self.ordered.get(&number)).is_some_and(|entry| entry.is_followed)
     }
 
     pub(super) fn take_cancellation(&mut self, number: u64) -> Option<Error> {

@@ -142,6 +142,38 @@ fn an_older_leader_gets_one_call_at_a_time_and_a_check_after_a_dropped_one() {
 }
 
 #[test]
+fn a_rejected_check_is_not_passed() {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit, false);
+    let (mut dropped, _) = client.start(INSERT);
+    client.machine.abandon(&mut dropped);
+    let result = client.run(INSERT, Err(Error::write_lock_held()), Open);
+    assert_eq!(result, Err(Error::write_lock_held()));
+    assert!(client.start(INSERT).1.instead.is_some());
+}
+
+#[test]
+fn a_rejected_retry_does_not_run_after_the_call_that_has_followed_it() {
+    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut calls = [(); 2].map(|()| {
+        let retry = Retry::new(LEADER_TIMEOUT, WriteId::Automatic);
+        let mut call = Call::new(&Work::execute(INSERT, Vec::new()), true).with_retry(retry);
+        client.machine.issue(&mut call);
+        client.send(&mut call);
+        call
+    });
+    calls.iter_mut().for_each(|call| client.lose_link(call));
+    calls.iter_mut().for_each(|call| drop(client.send(call)));
+    let [first, _] = &mut calls;
+    client.reply(first, Err(Error::write_lock_held()), State::None);
+    assert!(matches!(client.next(first), Action::Pause(_)));
+    let dispatch = client.send(first);
+    let tag = first.tag(&dispatch, Some(&client.ids)).unwrap();
+    assert!(format!("{tag:?}").contains("ResumeOnly"), "{tag:?}");
+    client.reply(first, Ok(Reply::NotCommitted), State::None);
+    assert_eq!(client.result(first), Err(Error::write_lock_held()));
+}
+
+#[test]
 fn a_lost_commit_is_looked_up_and_its_statements_are_not_denied() {
     let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
     let [(mut insert, _), (mut commit, _)] = [INSERT, "COMMIT"].map(|sql| client.start(sql));

@@ -34,7 +34,7 @@ enum Rule {
     Only(&'static [&'static str], &'static str),
     /// Rejected in any form.
     Never(&'static str),
-    /// Setting is allowed within [`CACHE_BYTES_MAX`].
+    /// Setting is allowed within [`CACHE_BYTES_MAX`], and a hint beyond it.
     CacheSize,
     /// Setting it to its current value is allowed.
     PageSize,
@@ -184,9 +184,7 @@ pub(super) fn verdict(name: &str, value: Option<&str>, page_bytes: u32) -> Pragm
         }
         (Some(Rule::CacheSize), Some(value)) => match cache_bytes(value, page_bytes) {
             Some(bytes) if bytes <= CACHE_BYTES_MAX => PragmaVerdict::Allowed,
-            Some(_) => rejected(&format!(
-                "a session's page cache may have at most {CACHE_BYTES_MAX} bytes"
-            )),
+            Some(_) => PragmaVerdict::Ignored,
             None => rejected(&format!("{value:?} is not an integer")),
         },
         (Some(Rule::PageSize), Some(value)) => {
@@ -244,6 +242,10 @@ mod tests {
         }
         assert_eq!(
             verdict("synchronous", Some("NORMAL"), 4096),
+            PragmaVerdict::Ignored
+        );
+        assert_eq!(
+            verdict("cache_size", Some("-1000000"), 4096),
             PragmaVerdict::Ignored
         );
         assert_eq!(verdict("synchronous", None, 4096), PragmaVerdict::Allowed);

@@ -342,7 +342,7 @@ fn what_breaks_replication_or_the_node_is_refused_with_the_reason() {
             "load_extension() is not allowed",
         ),
         ("PRAGMA main.journal_mode = OFF", "requires WAL mode"),
-        ("PRAGMA cache_size = -100000000", "page cache"),
+        ("PRAGMA cache_size = many", "not an integer"),
         ("SELECT * FROM pragma_wal_checkpoint", "no such table"),
     ] {
         let error = database.query(sql, ()).unwrap_err();

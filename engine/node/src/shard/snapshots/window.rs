@@ -2,6 +2,9 @@
 //!
 //! TCP fills the queue of a slow link, where heartbeats then wait behind the snapshot. So the
 //! window is the measured throughput times the sum of the base round-trip time and a small delay.
+//!
+//! A delay that varies is not such a queue. It shows while the window is at its minimum: round
+//! trips with the same number of chunks in flight then differ, which a queue alone does not cause.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,6 +13,10 @@ use ringlite_log::Position;
 
 /// The queueing delay that a snapshot may add.
 const QUEUE_TIME: Duration = Duration::from_millis(40);
+/// The mean difference between two round trips, times this, covers the range of a varying delay.
+const JITTER_FACTOR: u32 = 5;
+/// On a slow link, the allowance for that range becomes a queue too.
+const JITTER_ALLOWANCE_MAX: Duration = Duration::from_millis(250);
 /// Two blocks: one is on the link while the other is acknowledged.
 const WINDOW_BYTES_MIN: usize = 8 << 10;
 /// Enough for the default rate at a round-trip time of 15 ms.
@@ -32,6 +39,33 @@ struct Chunk {
     sent_at: Duration,
 }
 
+/// Estimates the mean difference between consecutive round trips.
+#[derive(Debug, Default)]
+struct Jitter {
+    mean: Duration,
+    /// The last round trip of a chunk that was sent after another one, and of one sent alone.
+    previous: [Option<Duration>; 2],
+}
+
+impl Jitter {
+    fn measure(&mut self, chunk: &Chunk, round_trip: Duration) {
+        // That allows for the headers of two chunks.
+        if chunk.flight_bytes > WINDOW_BYTES_MIN + WINDOW_BYTES_MIN / 4 {
+            return;
+        }
+        let is_alone = chunk.flight_bytes == chunk.wire_bytes;
+        if let Some(previous) = self.previous[usize::from(is_alone)].replace(round_trip) {
+            // A single stall, such as a sync at the member, must not count for much.
+            let difference = (round_trip.abs_diff(previous)).min(2 * self.mean + QUEUE_TIME / 2);
+            self.mean = (3 * self.mean + difference) / 4;
+        }
+    }
+
+    fn allowance(&self) -> Duration {
+        JITTER_ALLOWANCE_MAX.min(JITTER_FACTOR * self.mean)
+    }
+}
+
 /// The chunks in flight on one connection. Times are measured from any fixed instant.
 #[derive(Debug)]
 pub(super) struct Window {
@@ -42,6 +76,7 @@ pub(super) struct Window {
     /// The shortest round-trip time since the last probe.
     base: Duration,
     probe_at: Duration,
+    jitter: Jitter,
 }
 
 impl Window {
@@ -53,6 +88,7 @@ impl Window {
             window_bytes: WINDOW_BYTES_MIN,
             base: Duration::MAX,
             probe_at: Duration::ZERO,
+            jitter: Jitter::default(),
         }
     }
 
@@ -95,7 +131,8 @@ impl Window {
         self.flight_bytes -= chunk.wire_bytes;
         let round_trip = (now - chunk.sent_at).max(Duration::from_micros(1));
         self.base = self.base.min(round_trip);
-        let ratio = (self.base + QUEUE_TIME).div_duration_f64(round_trip);
+        self.jitter.measure(&chunk, round_trip);
+        let ratio = (self.base + QUEUE_TIME + self.jitter.allowance()).div_duration_f64(round_trip);
         let wanted = (chunk.flight_bytes as f64 * ratio) as usize;
         // A short delay is no reason to shrink. Growth is limited to doubling per round trip, as a
         // traffic shaper passes the first bytes at full speed.
@@ -146,6 +183,20 @@ mod tests {
             // After a probe, a whole window enters the empty link.
             let limit = Duration::from_millis(150 + round_trip);
             assert!(used > 0.85 && queued < limit, "{link}");
+        }
+    }
+
+    #[test]
+    fn a_varying_delay_does_not_starve_the_snapshot() {
+        for seed in 0..20 {
+            let state = std::cell::Cell::new(seed);
+            let delay = || {
+                let next = u64::wrapping_mul(state.get(), 6_364_136_223_846_793_005);
+                state.set(next.wrapping_add(1_442_695_040_888_963_407));
+                10 + (state.get() >> 33) % 100
+            };
+            let (used, _) = transfer(1e7, |_| delay() + delay());
+            assert!(used > 0.7, "seed {seed}: {used}");
         }
     }
 

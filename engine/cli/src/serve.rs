@@ -2,10 +2,14 @@
 
 use std::error::Error;
 use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ringlite_api::NodeBuilder;
+use ringlite_log::set_aside;
 use ringlite_node::startup::settings::{CONFIG_VARIABLE, DATA_DEFAULT};
 use ringlite_node::startup::{NodeError, NodeSettings};
 use rustix::process::{self, Resource, Rlimit, Signal, getrlimit, setrlimit};
@@ -87,19 +91,34 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
     if let Some(webhook) = webhook {
         webhook.start(Arc::clone(node.internals().1))?;
     }
-    let stop = node.stopper();
+    let (stop, is_stopping) = (node.stopper(), Arc::new(AtomicBool::new(false)));
+    let is_signalled = Arc::clone(&is_stopping);
     std::thread::spawn(move || {
         for signal in signals.forever() {
             if signal == SIGHUP {
                 info!("SIGHUP is ignored: certificates are reloaded automatically");
             } else {
                 info!("stopping");
+                is_signalled.store(true, Relaxed);
                 return stop();
             }
         }
     });
     user::apply_admin_reset(&node, &data);
-    Ok(node.wait()?)
+    match node.wait() {
+        Err(_) if set_aside::needs_restart(&data) && !is_stopping.load(Relaxed) => Err(restart()),
+        ended => Ok(ended?),
+    }
+}
+
+/// Replaces this process with a new start of the same command. Returns only if that fails.
+fn restart() -> Box<dyn Error> {
+    let arguments = std::env::args_os().skip(1);
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(arguments).exec(),
+        Err(error) => error,
+    };
+    format!("cannot restart to join the other cluster: {error}; start the node again").into()
 }
 
 /// Raises the soft limit to the hard limit, since each client takes a file descriptor.

@@ -329,7 +329,7 @@ fn state(member: &MemberStatus) -> String {
     match member.silent_ms {
         Some(ms) if ms >= SILENT_MS => format!("offline for {} s", ms / 1_000),
         _ if is_unreachable => "unreachable".into(),
-        _ => "online".into(),
+        _ => (member.impairment.as_ref()).map_or("online".into(), |it| it.replace('_', " ")),
     }
 }
 

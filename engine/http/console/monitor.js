@@ -16,6 +16,7 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {boolean} [reachable]
  * @property {number | null} lag
  * @property {{sent_bytes: number, bytes: number}} [snapshot]
+ * @property {string} [impairment]
  *
  * @typedef {object} LongWork
  * @property {string} database

@@ -133,7 +133,7 @@ function longWork({ database, what, stage, seconds, written_bytes }) {
  * @param {Report} report
  */
 function memberRow(member, { node }) {
-  const { id, address, reachable, snapshot, lag } = member;
+  const { id, address, reachable, snapshot, impairment, lag } = member;
   const name = html("strong", "", `Node ${id}`, id === node.id && html("small", "", "this node"));
   const role = member.read_replica ? "Read replica" : capitalize(member.role);
   let [state, tone] = reachable ? ["Reachable", "good"] : ["Unreachable", "bad"];
@@ -141,6 +141,8 @@ function memberRow(member, { node }) {
   else if (reachable && snapshot) {
     const percent = Math.floor((100 * snapshot.sent_bytes) / Math.max(snapshot.bytes, 1));
     [state, tone] = [`Snapshot ${percent} %`, "warning"];
+  } else if (reachable && impairment) {
+    [state, tone] = [capitalize(impairment.replace("_", " ")), "bad"];
   }
   return [
     html("div", "member", name, html("span", "", address)),

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use ringlite_protocol::status::{MemberRole, ShardStatus};
+use ringlite_raft::NodeId;
+use ringlite_replica::Impairment;
 use ringlite_runtime::executor;
 
 use super::Http;
@@ -41,6 +43,12 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     if http.node.shards.is_superseded() {
         return not_ready("[+]leader was replaced: see the node's status");
     }
+    if is_impaired(http, &status, Impairment::HangingDisk) {
+        return not_ready("[+]store not ready: its disk hangs");
+    }
+    if syncs && is_impaired(http, &status, Impairment::MissingFile) {
+        return not_ready("[+]store not ready: see the node's status");
+    }
     if !is_ready(http, &status) {
         return not_ready("[+]leader does not exist");
     }
@@ -57,7 +65,16 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
 /// Whether the node serves requests, locally or by forwarding them.
 pub(super) fn is_ready(http: &Http, first_shard: &ShardStatus) -> bool {
     let shards = &http.node.shards;
-    first_shard.leader.is_some() && !shards.users().is_starting() && !shards.is_superseded()
+    first_shard.leader.is_some()
+        && !shards.users().is_starting()
+        && !shards.is_superseded()
+        && !is_impaired(http, first_shard, Impairment::HangingDisk)
+}
+
+/// Whether any shard of this node has this impairment.
+fn is_impaired(http: &Http, own: &ShardStatus, impairment: Impairment) -> bool {
+    let mut shards = http.node.shards.all().unwrap_or_default().iter();
+    shards.any(|shard| shard.impairment_of(NodeId(own.id)) == Some(impairment))
 }
 
 /// Waits until every shard has applied what its leader has committed by now.

@@ -14,13 +14,13 @@ use ringlite_runtime::direct_io;
 use rustix::fs::{FlockOperation, OFlags};
 
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
-use super::identity::{self, Claim, Identity, KnownMember, StoredPledge};
+use super::identity::{self, Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 use super::manifest::{self, Stamp};
 use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
-use super::{StorageError, version_check};
+use super::{StorageError, predecessors, set_aside, version_check};
 
 /// How long to wait for the lock. It belongs to an open file, which a child of the application
 /// shares between its fork and its exec, even if the node has stopped by then.
@@ -477,8 +477,8 @@ pub(super) fn new_incarnation(root: &Path) -> Result<u64, StorageError> {
     Ok(u64::from_le_bytes(random(root)?).max(1))
 }
 
-/// Creates a new identity for a node that rejoins the cluster to which it has yielded its address.
-/// The data that it wrote meanwhile is moved to a separate data directory.
+/// Creates a new identity for a node that joins the cluster to which it has yielded. Its data is
+/// moved to a separate data directory.
 fn set_aside_and_rejoin(
     root: &Path,
     gave_way: &Identity,
@@ -492,7 +492,7 @@ fn set_aside_and_rejoin(
             member: claim.member.clone(),
         });
     }
-    let aside = root.join(format!("set-aside-{:016x}", gave_way.incarnation));
+    let aside = set_aside::path_for(root, claim, gave_way);
     let failed = |source| StorageError::io("move aside the contents of", root, source);
     create_private(&aside)?;
     // If this is interrupted, the next start moves the remaining shards.
@@ -504,14 +504,23 @@ fn set_aside_and_rejoin(
     let mut kept = gave_way.clone();
     (kept.begun, kept.created, kept.gave_way) = (0, 0, None);
     kept.save(&aside)?;
-    warn!(
-        "the data written while this node ran as a new cluster was moved to {}, which is a \
-         separate data directory",
+    let moved = format!(
+        "was moved to {}, which is a separate data directory",
         aside.display()
     );
+    match claim.reason {
+        ClaimReason::Duplicate => {
+            warn!("the data written while this node ran as a new cluster {moved}");
+        }
+        ClaimReason::Join => info!("this node's unused cluster {moved}"),
+        ClaimReason::Recovery => {
+            predecessors::add(root, gave_way.cluster.unwrap_or(0) as u64)?;
+            warn!("this member's data from before the recovery {moved}");
+        }
+    }
     let owner = Owner {
-        // The application knows a managed node by its id.
-        node: owner.node.filter(|_| owner.is_managed),
+        // The application knows a managed node by its id. A duplicate's id is the original's.
+        node: (owner.node).filter(|_| owner.is_managed || claim.reason == ClaimReason::Join),
         cluster: &[],
         bootstrap_address: None,
         shards: None,

@@ -18,6 +18,8 @@ pub enum Hint {
     PeerHomes,
     /// The incarnations of the members on which `ringlite recover` was run.
     RecoveredMembers,
+    /// The origins of the recovered clusters that this node does not follow.
+    RejectedRecoveries,
 }
 
 impl DataDirectory {
@@ -42,6 +44,7 @@ impl DataDirectory {
         self.shard().data().join(match hint {
             Hint::PeerHomes => "peer-homes",
             Hint::RecoveredMembers => "recovered-members",
+            Hint::RejectedRecoveries => "rejected-recoveries",
         })
     }
 }

@@ -13,6 +13,7 @@ use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
 use super::age::{self, Uptime};
+use super::lineage::Lineage;
 use super::pending_recovery::PendingRecovery;
 use super::{StorageError, shard_directory};
 
@@ -48,10 +49,26 @@ impl From<&ringlite_replica::member::Member> for KnownMember {
     }
 }
 
-/// Records that members of another cluster consider this node's address to be one of theirs.
+/// Why a node leaves its cluster for another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClaimReason {
+    /// The other cluster's members consider this node's address to be one of theirs.
+    #[default]
+    Duplicate,
+    /// `--join` names the other cluster, and this node has never been used.
+    Join,
+    /// The other cluster was recovered from this node's, and has this node as a member.
+    Recovery,
+}
+
+/// Records that this node has left its cluster for another one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The `HOST:PORT` of one of those members.
+    /// Why it has.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub reason: ClaimReason,
+    /// The `HOST:PORT` of one of that cluster's members.
     pub member: String,
     /// Whether their member at this address used the same machine and directory.
     pub is_of_this_directory: bool,
@@ -167,6 +184,9 @@ pub struct Identity {
     /// Set until the members have chosen the source of a recovery or an import.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_recovery: Option<PendingRecovery>,
+    /// The logs from which a managed cluster descends.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub lineage: Lineage,
     /// A forced recovery has started but not finished, so the node must not start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_half_forced: bool,
@@ -249,6 +269,7 @@ impl Identity {
             gave_way: None,
             pledge: None,
             pending_recovery: None,
+            lineage: Lineage::default(),
             is_half_forced: false,
             shards: 1,
             is_reconstructed: false,
@@ -302,6 +323,11 @@ impl Identity {
         self.cluster = Some(new_cluster);
         let node = self.node;
         self.members.retain(|member| member.id == node);
+    }
+
+    /// Whether this node has bootstrapped its cluster alone, and has never been recovered.
+    pub fn has_bootstrapped_alone(&self) -> bool {
+        !self.joins && self.members.len() == 1 && self.former_cluster.is_none()
     }
 
     /// The current time, to compare with `created` and `begun`.

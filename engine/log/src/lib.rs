@@ -39,6 +39,7 @@ mod hints;
 mod identity;
 pub mod inspect;
 mod level_tracker;
+pub mod lineage;
 mod log;
 mod manifest;
 mod manifest_file;
@@ -50,6 +51,7 @@ mod redundant_copies;
 mod reserved_space;
 mod segment;
 mod segment_supply;
+pub mod set_aside;
 pub mod shard_directory;
 mod staging;
 #[cfg(test)]
@@ -62,7 +64,7 @@ use std::path::{Path, PathBuf};
 pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::{DataDirectory, DiskUse, Owner, disk_use, is_in_use};
 pub use hints::Hint;
-pub use identity::{Claim, Identity, KnownMember, StoredPledge};
+pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;
 #[cfg(feature = "fuzzing")]
 pub use manifest::fuzz as fuzz_manifest;

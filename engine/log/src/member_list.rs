@@ -3,32 +3,77 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use ringlite_raft::{EntryId, MemberRole, NodeId, Term};
+use ringlite_raft::{EntryId, MemberRole, NodeId};
 
 use super::directory::{self, DataDirectory};
 use super::forced_recovery::ForcedRecovery;
 use super::identity::{Identity, KnownMember};
+use super::lineage::{DQLITE_ORIGIN, LogEnd, origin_of};
 use super::pending_recovery::{ListedMember, PendingRecovery, impossible};
-use super::{StorageError, predecessors, shard_directory};
-
-/// An imported cluster starts this many terms after dqlite's. Operators recover from the member
-/// with the highest last entry, which must never be one that has missed the import.
-const TERMS_AFTER_IMPORT: u64 = 1_000_000;
+use super::{StorageError, predecessors, set_aside, shard_directory};
 
 /// Whether the directory belongs to a node that has been a member of a cluster.
 pub fn has_log(root: &Path) -> Result<bool, StorageError> {
     Ok(Identity::load(root)?.is_some_and(|identity| identity.cluster.is_some()))
 }
 
-/// The last entry in the log of a stopped node; the default if it has no log.
+/// The end of a stopped node's log, if it has one.
+fn log_end(root: &Path) -> Result<Option<LogEnd>, StorageError> {
+    let Some(identity) = Identity::load(root)? else {
+        return Ok(None);
+    };
+    Ok(match (identity.pending_recovery, identity.cluster) {
+        (Some(pending), _) => Some(pending.log),
+        (None, Some(cluster)) => Some(LogEnd::new(origin_of(cluster), plan(root)?.end())),
+        (None, None) => None,
+    })
+}
+
+/// The last entry of the log that a recovery of a stopped node would use; the default if it has
+/// none.
 pub fn last_entry(root: &Path) -> Result<EntryId, StorageError> {
-    match Identity::load(root)?.and_then(|identity| identity.pending_recovery) {
-        Some(pending) => Ok(pending.last()),
-        None if has_log(root)? => Ok(plan(root)?.end()),
-        None => Ok(EntryId::default()),
+    let aside = better_data_set_aside(root)?;
+    let log = log_end(aside.as_deref().unwrap_or(root))?;
+    Ok(log.map(LogEnd::last).unwrap_or_default())
+}
+
+/// The data that a stopped node has set aside, if it has not caught up with its new cluster since,
+/// and so has less now.
+pub fn better_data_set_aside(root: &Path) -> Result<Option<PathBuf>, StorageError> {
+    let mut copies = Vec::new();
+    for path in set_aside::replaced(root) {
+        // An operator may have deleted a part of it.
+        copies.extend(log_end(&path).ok().flatten().map(|log| (log, path)));
     }
+    let best = copies
+        .into_iter()
+        .max_by_key(|(log, _)| (log.follows_import(), log.last()));
+    let Some(((aside, path), identity)) = best.zip(Identity::load(root)?) else {
+        return Ok(None);
+    };
+    let Some(own) = log_end(root)? else {
+        return Ok(Some(path));
+    };
+    let fork = identity.lineage.0.first();
+    let has_caught_up = fork.is_some_and(|fork| own.last().term > fork.term_before_successor());
+    let is_older = match (aside.origin, own.origin) {
+        // The log of an imported cluster begins with the entries that restore its databases.
+        (DQLITE_ORIGIN, 1..) => !own.follows_import(),
+        // Older versions stored no lineage, without which two clusters' terms are unrelated.
+        _ if fork.is_none() => own.is_empty(),
+        _ => own.last() < aside.last(),
+    };
+    Ok((is_older && !has_caught_up && !aside.is_empty()).then_some(path))
+}
+
+/// Prepares the data in `aside` to replace the directory `root`: it inherits the clusters that the
+/// node has left, including the present one.
+pub fn inherit_predecessors(root: &Path, aside: &Path) -> Result<(), StorageError> {
+    let present = Identity::load(root)?.and_then(|identity| identity.cluster);
+    let all = predecessors::load(root).into_iter();
+    (all.chain(present.map(|id| id as u64))).try_for_each(|id| predecessors::add(aside, id))
 }
 
 /// Requests that a stopped node's cluster continues with `members`. It replaces an earlier request.
@@ -47,10 +92,12 @@ pub fn request_recovery(root: &Path, members: Vec<ListedMember>) -> Result<(), S
     }
     let mut identity = plan.identity().clone();
     let log = match &identity.pending_recovery {
-        Some(earlier) => (earlier.origin, earlier.last()),
-        None => ((identity.cluster.unwrap_or(0) as u64).max(1), plan.end()),
+        Some(earlier) => earlier.log,
+        None => LogEnd::new(origin_of(identity.cluster.unwrap_or(0)), plan.end()),
     };
-    identity.pending_recovery = Some(PendingRecovery::new(root, log, members)?);
+    let mut pending = PendingRecovery::new(root, log, members)?;
+    pending.is_requested = true;
+    identity.pending_recovery = Some(pending);
     identity.gave_way = None;
     identity.save(root)
 }
@@ -68,7 +115,7 @@ pub fn record_import(
 ) -> Result<(), StorageError> {
     let plan = plan(root)?;
     let mut identity = plan.identity().clone();
-    let mut pending = PendingRecovery::new(root, (0, last), members)?;
+    let mut pending = PendingRecovery::new(root, LogEnd::new(DQLITE_ORIGIN, last), members)?;
     pending.incarnation = directory::new_incarnation(root)?;
     (identity.node, identity.pending_recovery) = (node.0, Some(pending));
     identity.save(root)
@@ -86,7 +133,8 @@ pub fn check_copy(root: &Path) -> Result<(), StorageError> {
     };
     let plan = plan(root)?;
     // An import records the end of dqlite's log instead.
-    if plan.is_intact() && (pending.origin == 0 || plan.end() >= pending.last()) {
+    if plan.is_intact() && (pending.log.origin == DQLITE_ORIGIN || plan.end() >= pending.log.last())
+    {
         return Ok(());
     }
     let what = "it is incomplete or corrupt: copy the recovered directory again";
@@ -131,12 +179,9 @@ impl DataDirectory {
             address: own.address,
             incarnation: identity.incarnation,
         }];
-        let after = match pending.origin {
-            0 => Term(pending.last().term.0.saturating_add(TERMS_AFTER_IMPORT)),
-            _ => pending.last().term,
-        };
+        identity.lineage.continue_log(pending.log);
         let plan = ForcedRecovery::plan_shard(self.root(), &identity, 0, self.lock())?;
-        let identity = plan.apply_with_members(members, after)?;
+        let identity = plan.apply_with_members(members, pending.log.term_before_successor())?;
         self.replace_identity(identity)
     }
 
@@ -151,7 +196,7 @@ impl DataDirectory {
         self.pledge_to(member)?;
         let root = self.root().to_owned();
         let shard = shard_directory::path_in(&root, 0);
-        let aside = root.join(format!("replaced-{:016x}", pending.incarnation));
+        let aside = set_aside::replaced_path(&root, pending.incarnation);
         let set_aside = || {
             let moved = shard_directory::path_in(&aside, 0);
             match moved.exists() {

@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ringlite_raft::{Configuration, EntryId, LogIndex, MemberRole, NodeId, Term};
+use ringlite_raft::{Configuration, MemberRole, NodeId};
 use ringlite_replica::member::Extension;
 use ringlite_replica::member::{AddressSyntax, Member};
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
+use super::lineage::LogEnd;
 
 /// A member in the list of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +39,12 @@ enum RoleName {
 /// A recovery that was requested, and whose source has not been chosen yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRecovery {
-    /// The low 64 bits of the id of the cluster that wrote the log; 0 for dqlite. Only logs of the
-    /// same origin can be compared.
-    pub origin: u64,
-    last_term: u64,
-    last_index: u64,
+    /// The log that is compared.
+    #[serde(flatten)]
+    pub log: LogEnd,
+    /// Whether an operator has chosen the members. Their quorum may then lack committed entries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
     /// The members, in order of addition. Empty for a spare of dqlite that has no log.
     pub members: Vec<ListedMember>,
     /// The incarnation of this copy, if it joins. It is 0 until the copy has adopted an id.
@@ -56,28 +58,19 @@ impl PendingRecovery {
     /// The members cannot form a cluster.
     pub(super) fn new(
         root: &Path,
-        (origin, last): (u64, EntryId),
+        log: LogEnd,
         members: Vec<ListedMember>,
     ) -> Result<Self, StorageError> {
         check_members(&members).map_err(|reason| {
             impossible(root, format!("the list of members is invalid: {reason}"))
         })?;
         Ok(Self {
-            origin,
-            last_term: last.term.0,
-            last_index: last.index.0,
+            log,
+            is_requested: false,
             members,
             incarnation: 0,
             pledge: None,
         })
-    }
-
-    /// The last entry of the log that is compared.
-    pub fn last(&self) -> EntryId {
-        EntryId {
-            term: Term(self.last_term),
-            index: LogIndex(self.last_index),
-        }
     }
 
     /// The listed voters.

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use super::{Identity, StorageError};
+use super::identity::{ClaimReason, Identity};
+use super::{StorageError, set_aside};
 use ringlite_runtime::whole_file::WholeFile;
 
 /// The name of the file. Each line has the low 64 bits of a cluster id, in hexadecimal.
@@ -18,16 +19,14 @@ pub fn load(data: &Path) -> Vec<u64> {
 
 /// The clusters that the node has bootstrapped by accident, and whose data it has set aside.
 pub fn set_aside(data: &Path) -> Vec<u64> {
-    let entries = data.read_dir().into_iter().flatten().flatten();
-    let aside = entries.filter(|it| it.file_name().as_encoded_bytes().starts_with(b"set-aside-"));
-    let clusters = aside.filter_map(|it| Identity::load(&it.path()).ok()??.cluster);
+    let aside = set_aside::starting_with(data, set_aside::BOOTSTRAPPED);
+    let clusters = aside.filter_map(|path| Identity::load(&path).ok()??.cluster);
     clusters.map(|cluster| cluster as u64).collect()
 }
 
-/// Whether the node has stopped because it bootstrapped at the address of another cluster's member.
+/// Whether the node has stopped because it should not have bootstrapped its cluster.
 pub fn has_stepped_aside(data: &Path) -> bool {
-    let identity = Identity::load(data).ok().flatten();
-    identity.is_some_and(|it| it.cluster.is_some() && it.pending_claim().is_some())
+    set_aside::pending_reason(data).is_some_and(|reason| reason != ClaimReason::Recovery)
 }
 
 /// Adds an id durably.

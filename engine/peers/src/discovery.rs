@@ -307,6 +307,7 @@ mod tests {
     fn an_initial_member_keeps_no_claim_of_an_older_cluster() {
         let mut newcomer = Identity::new(NodeId(0), 7, Vec::new());
         newcomer.gave_way = Some(Claim {
+            reason: ringlite_log::ClaimReason::Duplicate,
             member: "old:1".into(),
             is_of_this_directory: true,
             incarnation: 5,

@@ -13,7 +13,7 @@ use ringlite_raft::NodeId;
 use ringlite_replica::{Caller, OwnCluster, is_duplicate, is_young};
 
 use super::handshake::{Hello, Purpose};
-use ringlite_log::{Claim, Identity};
+use ringlite_log::{Claim, ClaimReason, Identity};
 
 /// Which members of this node's cluster are recognised by another cluster.
 #[derive(Default)]
@@ -58,6 +58,7 @@ fn caller(identity: &Identity, request: &Hello) -> Caller {
 
 fn claim_in(request: &Hello, identity: &Identity) -> Claim {
     Claim {
+        reason: ClaimReason::Duplicate,
         member: request.address.clone(),
         is_of_this_directory: request.home == identity.home,
         incarnation: identity.incarnation,

@@ -9,6 +9,7 @@ use ringlite_runtime::transport::Transport;
 
 use super::handshake::{Hello, Purpose};
 use super::joining::{self, Introduction};
+use super::lineage;
 
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -30,7 +31,18 @@ impl Invitations {
             }
             _ => hello.cluster != 0,
         };
-        if is_open && hello.purpose == Purpose::Link && hello.target.0 == identity.node {
+        self.keep_if(is_open, identity, hello);
+    }
+
+    /// Instead keeps the hellos of other clusters, while this node is a member of its own.
+    pub fn observe_other_cluster(&self, identity: &Identity, hello: &Hello) {
+        let is_member = identity.cluster.is_some() && identity.pending_recovery.is_none();
+        let is_other = hello.cluster != 0 && Some(hello.cluster) != identity.cluster;
+        self.keep_if(is_member && is_other, identity, hello);
+    }
+
+    fn keep_if(&self, is_wanted: bool, identity: &Identity, hello: &Hello) {
+        if is_wanted && hello.purpose == Purpose::Link && hello.target.0 == identity.node {
             self.newest.replace(Some(hello.clone()));
             self.arrived.raise();
         }
@@ -65,16 +77,21 @@ impl Invitations {
     ) -> Identity {
         let identity = directory.identity();
         let mut logged_at = Instant::now();
-        let mut joined = loop {
+        let (mut joined, lineage) = loop {
             let hello = self.next_for(directory).await;
+            let lineage = lineage::fetch(identity, &hello.address, Some(hello.cluster), transport);
+            let Some(lineage) = lineage.await else {
+                continue;
+            };
             // The cluster knows this very directory. It may need its vote to elect a leader.
             if hello.target_incarnation == identity.incarnation {
                 let mut joined = identity.clone();
                 (joined.cluster, joined.shards) = (Some(hello.cluster), 1);
-                break joined;
+                break (joined, lineage);
             }
-            match joining::introduce(identity, introduction, &[hello.address], transport).await {
-                Ok(joined) => break joined,
+            let member = std::slice::from_ref(&hello.address);
+            match joining::introduce(identity, introduction, member, transport).await {
+                Ok(joined) => break (joined, lineage),
                 Err(error) if logged_at.elapsed() >= LOG_EVERY => {
                     logged_at = Instant::now();
                     warn!("this node was added to a cluster, but cannot join it yet: {error}");
@@ -82,6 +99,7 @@ impl Invitations {
                 Err(_) => {}
             }
         };
+        joined.lineage = lineage;
         // A spare gets no log, so a list of the others would go stale. The voters connect to it.
         joined.members = vec![KnownMember {
             id: joined.node,

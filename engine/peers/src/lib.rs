@@ -17,6 +17,7 @@ extern crate ringlite_runtime;
 
 pub mod comparison;
 pub mod compression;
+pub mod copies;
 pub mod discovery;
 pub mod duplicate_cluster;
 pub mod formation;
@@ -26,7 +27,9 @@ pub mod handshake;
 pub mod inbox;
 pub mod invitation;
 pub mod joining;
+pub mod lineage;
 pub mod link;
+pub mod other_cluster;
 mod outbox;
 pub mod pacer;
 mod priority;

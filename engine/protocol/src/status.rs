@@ -180,6 +180,10 @@ pub struct MemberStatus {
     /// The snapshot that this node is sending to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotProgress>,
+    /// Why it could not acknowledge entries or lead, although it may be running. A node knows this
+    /// about itself, and the leader about all members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impairment: Option<String>,
     /// Added by a client that has probed the member.
     #[serde(flatten)]
     pub probe: Option<Probe>,
@@ -358,12 +362,14 @@ impl ShardStatus {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Counts the voters, and those for which `is_reachable` holds.
+    /// Counts the voters, those for which `is_reachable` holds, and the impaired ones among these.
     pub fn voters(&self, is_reachable: impl Fn(&MemberStatus) -> bool) -> Voters {
         let voters = self.members.iter().filter(|member| member.is_voter());
+        let reachable = voters.clone().filter(|voter| is_reachable(voter));
         Voters {
-            total: voters.clone().count(),
-            reachable: voters.filter(|voter| is_reachable(voter)).count(),
+            total: voters.count(),
+            reachable: reachable.clone().count(),
+            impaired: reachable.filter(|it| it.impairment.is_some()).count(),
         }
     }
 }
@@ -387,6 +393,8 @@ pub struct Voters {
     pub total: usize,
     /// The number of reachable voters.
     pub reachable: usize,
+    /// How many of those could not acknowledge entries or lead.
+    pub impaired: usize,
 }
 
 impl Voters {
@@ -397,7 +405,7 @@ impl Voters {
 
     /// How many more voters may fail before the cluster loses its quorum.
     pub fn failures_tolerated(self) -> usize {
-        self.reachable.saturating_sub(self.quorum())
+        (self.reachable - self.impaired).saturating_sub(self.quorum())
     }
 }
 

@@ -71,8 +71,8 @@ pub use interface::{
 };
 pub use member::NodeAddress;
 pub use members::{
-    Caller, FormatLevels, GuidanceStamp, Hold, OwnCluster, comparison, discovery, follows,
-    is_duplicate, is_young,
+    Caller, FollowerReport, FormatLevels, GuidanceStamp, Hold, Impairment, OwnCluster, comparison,
+    discovery, follows, is_duplicate, is_young, succession,
 };
 pub use positions::Positions;
 pub use replica::Replica;

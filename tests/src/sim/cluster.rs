@@ -582,7 +582,8 @@ impl Cluster {
 
     fn check_message(&mut self, from: usize, to: usize, message: &Message, current: u64) {
         match message {
-            Message::PreVote { .. } => assert!(
+            // One for term 0 only probes a link.
+            Message::PreVote { term, .. } if term.0 > 0 => assert!(
                 !self.is_steady,
                 "{} stands for election, for which only a long step can be the reason",
                 self.nodes[from].id

@@ -158,6 +158,18 @@ fn a_member_without_space_for_a_snapshot_says_so_and_resumes_once_it_has_space()
         log if log.contains("no space for a snapshot") => Ok(()),
         log => Err(log),
     });
+    // The leader offers the snapshot five times a second.
+    let attempts = || site.nodes.words(1).matches("resumes at").count();
+    let before = attempts();
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_eq!(attempts(), before);
+    let members = site.nodes.members();
+    assert!(
+        members
+            .iter()
+            .any(|it| it["impairment"] == "needs_snapshot"),
+        "{members:?}"
+    );
     drop(filler);
     site.disks[1].resize(8 * DISK_BYTES);
     site.nodes.assert_identical(DATABASE);

@@ -13,6 +13,7 @@ mod cluster_settings;
 mod concurrency;
 mod configuration;
 mod connections;
+mod copies;
 mod damage;
 mod deltas;
 mod deployment;

@@ -284,6 +284,10 @@ fn a_voter_whose_disk_hangs_is_replaced_and_says_so() {
     nodes.wait_for_roles([3, 0, 1]);
     assert_eq!(role(), "spare");
     says("the disk hangs:");
+    wait_until("the node not to be ready", || {
+        let status = super::http::status_of(&nodes.nodes[hung].address, "/readyz");
+        (status == 503).then_some(()).ok_or(status.to_string())
+    });
     disk.device.set_flush_time(Duration::ZERO);
     says("the disk hangs no longer");
     nodes.wait_for_roles([3, 1, 0]);

@@ -268,12 +268,10 @@ async fn greet_peer(
     hello: Box<Hello>,
     place: Place,
 ) -> std::io::Result<()> {
-    if let Some(node) = &gateway.managed {
-        node.invitations.observe(&gateway.identity.borrow(), &hello);
-        let report = node.comparison.respond(&gateway.identity.borrow(), &hello);
-        if let Some(report) = report {
-            return stream.write_all(&report.encode()).await;
-        }
+    let managed = gateway.managed.as_ref();
+    if let Some(response) = managed.and_then(|node| node.greet(&gateway.identity.borrow(), &hello))
+    {
+        return stream.write_all(&response.encode()).await;
     }
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {

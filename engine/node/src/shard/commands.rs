@@ -81,6 +81,8 @@ pub enum ShardCommand {
     FormatLevels(flume::Sender<FormatLevels>),
     /// Requests the list of the shard's databases.
     Databases(flume::Sender<Vec<DatabaseEntry>>),
+    /// Requests [`Replica::has_been_used`].
+    HasBeenUsed(flume::Sender<Option<bool>>),
     /// Checks that a node which wants to join has file descriptors for this shard's databases.
     CheckNewcomer {
         /// How many databases the node can open, if it has said so.
@@ -172,6 +174,7 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::DeltaCounts(_)
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
+            | ShardCommand::HasBeenUsed(_)
             | ShardCommand::PinDatabases(_)
             | ShardCommand::TermAt(..)
             | ShardCommand::AwaitRestoreWrites(_)
@@ -196,12 +199,8 @@ impl Shard {
                 } => self.submit_remotely(id, options, request, requester),
                 ShardCommand::CatchUp { index, reply } => {
                     let (id, options) = (self.new_request(SessionId(0)), SessionOptions::default());
-                    self.submit_remotely(
-                        id,
-                        options,
-                        Request::CatchUp { index },
-                        Requester::of(reply),
-                    );
+                    let request = Request::CatchUp { index };
+                    self.submit_remotely(id, options, request, Requester::of(reply));
                 }
                 ShardCommand::Abandoned(request) => self.push(Input::Abandoned { request }),
                 ShardCommand::CancelRead(request) => self.push(Input::ReadCancelled { request }),
@@ -222,6 +221,9 @@ impl Shard {
                     drop(reply.send(self.with_replica(Replica::format_levels)));
                 }
                 ShardCommand::Databases(reply) => drop(reply.send(self.databases())),
+                ShardCommand::HasBeenUsed(to) => {
+                    _ = to.send(self.with_replica(Replica::has_been_used));
+                }
                 ShardCommand::Backup { database, chunks } => {
                     let backup = back_up(Rc::clone(self), database, false, chunks);
                     executor::spawn(backup).detach();

@@ -3,6 +3,7 @@
 use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 
+use ringlite_log::{Claim, ClaimReason};
 use ringlite_replica::ShardPlace;
 use ringlite_runtime::executor::Signal;
 use ringlite_vfs::VfsError;
@@ -14,6 +15,8 @@ pub(super) struct Halt(Rc<State>);
 struct State {
     place: ShardPlace,
     reason: RefCell<Option<String>>,
+    /// The cluster for which the node leaves its own.
+    claim: RefCell<Option<Claim>>,
     raised: Signal,
 }
 
@@ -22,6 +25,7 @@ impl Halt {
         Self(Rc::new(State {
             place,
             reason: RefCell::default(),
+            claim: RefCell::default(),
             raised: Signal::default(),
         }))
     }
@@ -29,8 +33,31 @@ impl Halt {
     /// Logs an error and halts the shard. The first reason is kept.
     pub(super) fn raise(&self, reason: String) {
         error!("{}{reason}", self.0.place.prefix());
+        self.raise_silently(reason);
+    }
+
+    fn raise_silently(&self, reason: String) {
         self.0.reason.borrow_mut().get_or_insert(reason);
         self.0.raised.raise();
+    }
+
+    /// Halts the shard, so that the node joins another cluster at its next start.
+    pub(super) fn give_way(&self, claim: Claim, reason: String) {
+        if self.0.claim.borrow().is_some() {
+            return;
+        }
+        if claim.reason == ClaimReason::Duplicate {
+            self.raise(reason);
+        } else {
+            warn!("{reason}");
+            self.raise_silently(reason);
+        }
+        self.0.claim.replace(Some(claim));
+    }
+
+    /// The claim because of which the shard has halted, if any.
+    pub(super) fn claim(&self) -> Option<Claim> {
+        self.0.claim.borrow().clone()
     }
 
     /// Halts the shard because an operation on a database has failed.

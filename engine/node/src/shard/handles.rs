@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringlite_raft::{LogIndex, NodeId};
 use ringlite_replica::request::Account;
-use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
+use ringlite_replica::{ClusterSettings, Guidance, Impairment, Result, ShardPlace, shard_of};
 
 use super::commands::{Commands, ShardCommand, query};
 use super::link::LeaderLink;
@@ -17,7 +17,7 @@ use super::positions::Positions;
 use super::readers::Readers;
 use super::watches::Watchers;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_protocol::status::{BackupStatus, NodeStatus, WebhookStatus};
+use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
 use ringlite_runtime::statements::Totals;
 use ringlite_sql::functions::Functions;
 use ringlite_sql::users::{Permissions, Users};
@@ -39,6 +39,8 @@ pub struct ShardHandle {
     pub watchers: Arc<Watchers>,
     /// Whether the disk has no space for the log.
     pub(crate) is_log_exhausted: Arc<AtomicBool>,
+    /// The impaired members, as of the last tick.
+    impairments: Arc<Mutex<BTreeMap<NodeId, Impairment>>>,
 }
 
 /// The reads that have waited for a follower to catch up.
@@ -62,8 +64,27 @@ impl ShardHandle {
             positions,
             follower_reads: Arc::default(),
             is_log_exhausted: Arc::default(),
+            impairments: Arc::default(),
             watchers: Arc::default(),
         }
+    }
+
+    /// Why a member could not acknowledge entries or lead in this shard, if this node knows.
+    pub fn impairment_of(&self, member: NodeId) -> Option<Impairment> {
+        lock(&self.impairments).get(&member).copied()
+    }
+
+    pub(super) fn set_impairments(&self, impairments: BTreeMap<NodeId, Impairment>) {
+        *lock(&self.impairments) = impairments;
+    }
+
+    /// Adds the impairments to this shard's status.
+    pub(crate) fn with_impairments(&self, mut status: ShardStatus) -> ShardStatus {
+        for member in &mut status.members {
+            let impairment = self.impairment_of(NodeId(member.id));
+            member.impairment = impairment.map(|it| it.name().to_owned());
+        }
+        status
     }
 
     /// Waits until this node's copy has every write that was acknowledged before the call, or until

@@ -96,12 +96,15 @@ impl Shard {
         let mut timer = Timer::new(Rc::clone(&self.activity), heartbeat_ticks);
         while !self.halted.is_raised() {
             self.members.report_own_removal();
+            self.members.report_copies();
             self.publisher.report_fences();
             let has_requests = !self.waiters.borrow().is_empty();
             timer.wait(&self.clock, self.status(), has_requests).await;
             self.repairs.start_new();
             self.disk.measure();
             (self.capture_support).update(&self.replica, &self.peers, &self.shards);
+            (self.health).update(&self.replica, &self.peers, &self.shards);
+            self.snapshot_receiver.check_shortage();
             self.readers.expire_waiting();
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);

@@ -2,16 +2,20 @@
 
 mod capture;
 mod duplicate_cluster;
+mod health;
 mod leader_priority;
+mod other_cluster;
 mod recovered;
 pub(super) mod settings;
+mod successor;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub(super) use capture::CaptureSupport;
 pub(super) use duplicate_cluster::DuplicateDetector;
+pub(super) use health::Health;
 pub(super) use recovered::RecoveredMembers;
 use ringlite_log::KnownMember;
 use ringlite_raft::{MemberRole, Membership, NodeId};
@@ -22,6 +26,7 @@ use super::halt::Halt;
 use super::handles::Shards;
 use super::replica_handle::ReplicaHandle;
 use ringlite_client::ClientError;
+use ringlite_peers::copies::Copies;
 use ringlite_peers::handshake::Hello;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::link::{self, PeerLink};
@@ -51,6 +56,8 @@ pub(super) struct Members {
     logged: RefCell<String>,
     has_logged_removal: Cell<bool>,
     has_new_links: Cell<bool>,
+    copies: RefCell<Copies>,
+    has_reported_copies: Cell<bool>,
     replica: ReplicaHandle,
     peers: Rc<Peers>,
     shards: Shards,
@@ -68,6 +75,8 @@ impl Members {
             logged: RefCell::default(),
             has_logged_removal: Cell::new(false),
             has_new_links: Cell::new(false),
+            copies: RefCell::default(),
+            has_reported_copies: Cell::new(false),
             replica: replica.clone(),
             peers: Rc::clone(peers),
             shards: shards.clone(),
@@ -144,9 +153,27 @@ impl Members {
         }
     }
 
+    /// Warns about members that run twice. Called with each tick.
+    pub(super) fn report_copies(&self) {
+        let warning = |(NodeId(id), [one, other]): (NodeId, [&str; 2])| {
+            format!(
+                "node {id} runs twice, at {one} and at {other}, on copies of one data directory, \
+                 which can lose commits: stop the copy, and start it with an empty data directory \
+                 and --join"
+            )
+        };
+        let warnings = Vec::from_iter(self.copies.borrow().found(Instant::now()).map(warning));
+        if self.has_reported_copies.replace(!warnings.is_empty()) || !warnings.is_empty() {
+            self.shards.set_warnings("copies", warnings);
+        }
+    }
+
     /// Registers the link of a peer whose hello was accepted.
     pub(super) fn accept(&self, hello: &Hello) -> Rc<Incoming> {
         let (incoming, new) = self.peers.accept(hello);
+        if self.peers.place().is_first() {
+            (self.copies.borrow_mut()).observe(hello.sender, &hello.address, Instant::now());
+        }
         self.replica.push(Input::PeerConnected {
             peer: hello.sender,
             format_level_max: hello.format_level_max(),

@@ -65,7 +65,7 @@ use halt::Halt;
 use handles::{ShardHandle, Shards};
 use long_work::ChunkWriters;
 use manifest::ManifestStore;
-use members::{CaptureSupport, DuplicateDetector, Members};
+use members::{CaptureSupport, DuplicateDetector, Health, Members};
 use paused_runs::PausedRuns;
 use pending_requests::Waiting;
 use publisher::Publisher;
@@ -84,6 +84,7 @@ use watches::Watches;
 
 use ringlite_log::{Log, LogWriter, ManifestFile, StagingArea, WriteDone};
 use ringlite_peers::Peers;
+use ringlite_peers::other_cluster::Moves;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::awake::Awake;
 use ringlite_runtime::machine::cores::WorkerCores;
@@ -143,7 +144,9 @@ pub struct Shard {
     // The other members.
     members: Rc<Members>,
     capture_support: CaptureSupport,
+    health: Health,
     duplicates: Rc<DuplicateDetector>,
+    moves: Moves,
     snapshot_sender: Rc<SnapshotSender>,
     snapshot_receiver: SnapshotReceiver,
 }
@@ -205,9 +208,11 @@ impl Shard {
             repairs: Repairs::new(&replica, &sql, &peers, &halt),
             members: Members::new(&replica, &peers, &shards, &halt),
             capture_support: CaptureSupport::default(),
+            health: Health::default(),
             duplicates: DuplicateDetector::new(&peers, &shards, &halt),
+            moves: Moves::default(),
             snapshot_sender: SnapshotSender::new(rate, &replica, &sql, &peers),
-            snapshot_receiver: SnapshotReceiver::new(disk.staging, &replica),
+            snapshot_receiver: SnapshotReceiver::new(disk.staging, &replica, &peers, &shards),
             driver,
             replica,
             activity,

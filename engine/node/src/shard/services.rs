@@ -89,7 +89,12 @@ impl Shard {
     /// Returns the response to a peer's hello. Halts the shard if the hello shows that this node's
     /// cluster is a duplicate of an older one.
     pub(crate) fn respond_to_peer(&self, hello: &Hello) -> Hello {
-        self.duplicates.respond(hello)
+        let mut response = self.duplicates.respond(hello);
+        self.moves.respond(hello, &mut response);
+        if self.with_replica(ringlite_replica::Replica::is_removed) {
+            ringlite_peers::other_cluster::respond_as_removed(hello, &mut response);
+        }
+        response
     }
 
     /// Registers the link of a peer whose hello was accepted.
@@ -182,9 +187,9 @@ impl Shard {
         recovered.watch(directory).await;
     }
 
-    /// The claim of the older cluster because of which this shard has halted, if any.
+    /// The claim of the other cluster because of which this shard has halted, if any.
     pub(crate) fn claim(&self) -> Option<Claim> {
-        self.duplicates.take_claim()
+        self.halted.claim()
     }
 
     /// Transfers leadership, if this node is the leader and another can take over, and waits until

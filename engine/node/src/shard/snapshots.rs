@@ -9,6 +9,7 @@ mod departure;
 mod local_blocks;
 mod receiver;
 mod sender;
+mod shortage;
 #[cfg(test)]
 mod tests;
 mod window;

@@ -72,7 +72,7 @@ impl Shards {
         let stalls = self.query(ShardCommand::LongestHold).await;
         let details = levels.iter().zip(stages).zip(slow).zip(stalls).enumerate();
         let complete = details.map_while(|(number, (((levels, stages), slow), stall))| {
-            let shard = status.shard(number)?.clone();
+            let shard = (self.all()?.get(number)?).with_impairments(status.shard(number)?.clone());
             Some(shard.with_details(levels, stages, slow, stall))
         });
         complete.collect()

@@ -55,6 +55,10 @@ pub(super) struct ShardSetup {
     pub(super) leader_priority: Option<u64>,
     /// Where to look for the other members.
     pub(super) seeds: Seeds,
+    /// The addresses of `--join`.
+    pub(super) join: Vec<String>,
+    /// Gets a message once those are known not to move the node to another cluster.
+    pub(super) seeds_checked: flume::Sender<()>,
     pub(super) settings: ShardSettings,
     /// Where `VACUUM INTO` may write.
     pub(super) vacuum_directory: Option<PathBuf>,
@@ -439,6 +443,13 @@ fn contact_members(
         executor::spawn(Rc::clone(shard).follow_without_log()).detach();
     }
     if shard.place().is_first() {
+        if let Some(node) = &gateway.managed {
+            let hellos = Rc::clone(&node.successors);
+            executor::spawn(Rc::clone(shard).watch_successors(hellos, directory.clone())).detach();
+        } else if !setup.join.is_empty() {
+            let (seeds, checked) = (setup.join.clone(), setup.seeds_checked.clone());
+            executor::spawn(Rc::clone(shard).watch_seeds(seeds, checked)).detach();
+        }
         executor::spawn(save_homes(Rc::clone(shard), directory.clone())).detach();
         let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
         executor::spawn(super::function_checks::watch(

@@ -43,7 +43,7 @@ pub use self::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::server::{self, Handoff, Listeners};
 use crate::shard::handles::Shards;
-use ringlite_log::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
+use ringlite_log::{Claim, ClaimReason, DataDirectory, Identity, Owner, SEGMENT_BYTES, set_aside};
 use ringlite_peers::joining::Introduction;
 use ringlite_peers::seeds::{Seeds, Source};
 use ringlite_runtime::executor::{self, Spin};
@@ -61,6 +61,15 @@ impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
     pub fn start(mut self) -> std::result::Result<RunningNode, NodeError> {
         self.report_warnings().map_err(settings)?;
+        // An application's socket no longer listens after the first attempt.
+        let can_restart = || self.listener.is_none() && set_aside::needs_restart(&self.data);
+        match self.clone().start_once() {
+            Err(NodeError::Halted { .. }) if can_restart() => self.start_once(),
+            started => started,
+        }
+    }
+
+    fn start_once(mut self) -> std::result::Result<RunningNode, NodeError> {
         self.check()?;
         self.shard
             .memory_bytes
@@ -95,7 +104,7 @@ impl NodeSettings {
             ));
         }
         let cores = self.shard_cores(identity);
-        let readiness = Readiness::of(identity);
+        let (readiness, seeds_checked) = Readiness::of(identity, !self.seeds.is_empty());
         let managed = self.take_managed_properties(identity);
         let keep_awake = !self.save_power && awake::device().is_some();
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
@@ -108,6 +117,8 @@ impl NodeSettings {
             introduction: self.introduction(own_address),
             leader_priority: self.leader_priority,
             seeds,
+            join: self.seeds,
+            seeds_checked,
             managed,
             settings: self.shard,
             vacuum_directory,
@@ -183,12 +194,15 @@ impl NodeSettings {
         }))
     }
 
-    /// The addresses from `--join`, or else that of the older cluster to which this node has
-    /// yielded.
+    /// The addresses from `--join`, or else that of the cluster to which this node has yielded.
     fn named_seeds(&self, identity: &Identity) -> Seeds {
+        // It comes first, because the other nodes have not promised to stay in their clusters.
+        let is_chosen =
+            |claim: &Claim| claim.reason == ClaimReason::Join && self.seeds.contains(&claim.member);
         Seeds::Named(match &identity.gave_way {
-            Some(claim) if self.seeds.is_empty() && !identity.is_managed => {
-                vec![claim.member.clone()]
+            Some(claim) if self.seeds.is_empty() && !identity.is_managed || is_chosen(claim) => {
+                let others = self.seeds.iter().filter(|seed| **seed != claim.member);
+                [&claim.member].into_iter().chain(others).cloned().collect()
             }
             _ => self.seeds.clone(),
         })
@@ -314,8 +328,7 @@ impl NodeSettings {
         let identity = directory.identity();
         if joins && identity.cluster.is_some() && !is_managed {
             info!(
-                "{} already belongs to a cluster, so {} is only used to find its members (to join \
-                 another cluster, start with an empty directory)",
+                "{} already belongs to a cluster, so {} is used to find its members",
                 self.data.display(),
                 self.discover.as_ref().map_or("--join", |_| "--discover")
             );

@@ -14,6 +14,9 @@ use super::running::RunningNode;
 /// How long a single node waits for a leader, unless it is certain to become the leader itself.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const LEADER_POLL: Duration = Duration::from_millis(100);
+/// How long a node that may move to another cluster waits for the addresses of `--join`.
+const SEEDS_TIMEOUT: Duration = Duration::from_secs(1);
+const SEEDS_POLL: Duration = Duration::from_millis(10);
 
 /// What a node can reach without the other members.
 pub(super) struct Readiness {
@@ -21,20 +24,38 @@ pub(super) struct Readiness {
     shards: usize,
     /// The incarnation of a managed node.
     managed: Option<u64>,
+    /// Set if the node may move. It gets a message once the node has found no cluster to move to.
+    seeds_checked: Option<flume::Receiver<()>>,
 }
 
 impl Readiness {
-    pub(super) fn of(identity: &Identity) -> Self {
+    /// Also returns the sender for `seeds_checked`.
+    pub(super) fn of(identity: &Identity, has_seeds: bool) -> (Self, flume::Sender<()>) {
         let starts_alone = match &identity.pending_recovery {
             Some(pending) => pending.voters() == [NodeId(identity.node)],
             // Its application has no other way to learn that its directory is unusable.
             None if identity.is_managed => identity.cluster.is_some() || !identity.joins,
             None => !identity.joins && identity.members.len() == 1,
         };
-        Self {
+        let (checked, seeds_checked) = flume::bounded(1);
+        let may_move = has_seeds && identity.has_bootstrapped_alone();
+        let readiness = Self {
             shards: usize::from(starts_alone) * identity.shards as usize,
             managed: identity.is_managed.then_some(identity.incarnation),
-        }
+            seeds_checked: may_move.then_some(seeds_checked),
+        };
+        (readiness, checked)
+    }
+
+    /// Whether the node stops before it has checked the addresses of `--join`.
+    fn stops_to_move(&self, node: &RunningNode) -> bool {
+        let Some(checked) = &self.seeds_checked else {
+            return false;
+        };
+        let deadline = Instant::now() + SEEDS_TIMEOUT;
+        let is_pending = || checked.recv_timeout(SEEDS_POLL).is_err();
+        while Instant::now() < deadline && !node.handle.has_stopped() && is_pending() {}
+        node.handle.has_stopped()
     }
 
     /// Waits until the shards have reported their start to `has_started`, and lead if they need no
@@ -46,7 +67,7 @@ impl Readiness {
         data: PathBuf,
     ) -> Result<RunningNode, NodeError> {
         // A shard that fails to start drops its sender, and its thread returns the reason.
-        if (0..self.shards).any(|_| has_started.recv().is_err()) {
+        if (0..self.shards).any(|_| has_started.recv().is_err()) || self.stops_to_move(&node) {
             return Err(node.wait().err().unwrap_or_else(stopped));
         }
         if self.shards == 0 || !node.handle.status().is_some_and(|it| self.leads_alone(&it)) {

@@ -16,6 +16,11 @@ impl NodeStatus {
     pub fn add_probes(&mut self, responses: &[NodeStatus]) {
         for member in &mut self.first.members {
             let own = responses.iter().find(|own| own.first.id == member.id);
+            let views = responses
+                .iter()
+                .flat_map(|it| it.shards.iter().chain([&it.first]));
+            let mut impairments = views.filter_map(|it| it.member(member.id)?.impairment.clone());
+            member.impairment = member.impairment.take().or_else(|| impairments.next());
             member.probe = Some(Probe {
                 reachable: own.is_some() && !member.is_silent(),
                 applied_index: own.map(|own| own.first.applied_index),
@@ -65,6 +70,11 @@ impl NodeStatus {
             ));
         }
         let mut problems = String::new();
+        match voters.impaired {
+            0 => {}
+            1 => problems.push_str(", 1 voter impaired"),
+            count => problems.push_str(&format!(", {count} voters impaired")),
+        }
         let others = unreachable().filter(|member| !member.is_voter());
         match others.count() {
             0 => {}
@@ -162,6 +172,21 @@ mod tests {
             let line = typed(status).verdict().unwrap();
             assert!(line.starts_with(start), "{line}");
         }
+    }
+
+    #[test]
+    fn a_voter_that_is_impaired_in_any_shard_does_not_count() {
+        let shard = json!({"members": [{"id": 3, "impairment": "missing_file"}]});
+        let responses = [
+            json!({"id": 1}),
+            json!({"id": 2}),
+            json!({"id": 3, "shards": [{}, shard]}),
+        ];
+        let mut status = typed(status("VVV"));
+        status.add_probes(&responses.map(typed));
+        assert_eq!(status.losses_survived, Some(0));
+        let line = status.verdict().unwrap();
+        assert!(line.starts_with("degraded") && line.ends_with("none may fail, 1 voter impaired"));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(crate) struct Context {
     /// The time in ticks.
     pub(crate) now: u64,
     pub(crate) applied: LogIndex,
+    /// No applied or proposed entry after this index changes any data.
+    pub(crate) last_write: LogIndex,
     /// Whether this node is the leader and has applied its no-op entry.
     pub(crate) serving: bool,
     /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
@@ -40,6 +42,7 @@ impl Context {
             raft,
             now: 0,
             applied,
+            last_write: applied,
             serving: false,
             is_flushing: false,
             disk_space: DiskSpace::default(),
@@ -52,6 +55,11 @@ impl Context {
         self.raft.configuration().format_level()
     }
 
+    /// The longest election timeout.
+    pub(crate) fn election_ticks(&self) -> u64 {
+        u64::from(self.config.raft.election_timeout_ticks_max)
+    }
+
     /// Whether this node can propose entries now. Raft may already have stepped down in this
     /// iteration. Its effects will then report that, and all waiting work is abandoned.
     pub(crate) fn takes_proposals(&self) -> bool {
@@ -62,7 +70,8 @@ impl Context {
     pub(crate) fn propose_all(&mut self, parts: Vec<(EntryKind, Bytes)>) -> Option<LogIndex> {
         let mut last = None;
         for (kind, payload) in parts {
-            last = Some(self.raft.propose(kind, payload).ok()?);
+            self.last_write = self.raft.propose(kind, payload).ok()?;
+            last = Some(self.last_write);
         }
         last
     }

@@ -17,10 +17,7 @@ impl Catalogue {
         context: &mut Context,
         act: DatabaseAct,
     ) -> Option<LogIndex> {
-        let index = context
-            .raft
-            .propose(EntryKind::Data, encode_act(&act))
-            .ok()?;
+        let index = context.propose_all(vec![(EntryKind::Data, encode_act(&act))])?;
         self.act_proposed(index, act);
         Some(index)
     }

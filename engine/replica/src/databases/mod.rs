@@ -231,22 +231,30 @@ pub struct DatabaseStatus {
 }
 
 impl Catalogue {
-    /// Halts a leader that lacks a database file. It has applied its whole log, so if the file was
-    /// missing at startup and no entry has dropped the database since, it is lost on this node.
+    /// The name of a database whose file was missing at startup, and that no entry has dropped
+    /// since.
+    pub(crate) fn missing_file(&self) -> Option<&str> {
+        let lost = self.iter().find(|(_, state)| state.committed.is_none());
+        lost.map(|(_, state)| state.name.as_str())
+    }
+
+    /// Halts a leader that lacks a database file. It has applied its whole log, so the file is lost
+    /// on this node.
     pub(crate) fn require_files(&self, context: &mut Context) {
-        let mut databases = self.iter();
-        let lost = databases.find(|(_, state)| context.serving && state.committed.is_none());
-        let reason = lost.map(|(_, state)| {
-            format!(
-                "the file of database {:?} is gone from this node's directory, and cannot be \
-                 rebuilt from the log: put the file back, or run `ringlite recover` to drop the \
-                 database if no other member has it",
-                state.name
-            )
-        });
-        if let Some(reason) = reason {
-            context.effects.push_back(Effect::Halt { reason });
-        }
+        let Some(name) = context.serving.then(|| self.missing_file()).flatten() else {
+            return;
+        };
+        let remedy = match context.is_sole_voter() {
+            true => "put the file back if it was only moved",
+            false => "start this node with an empty data directory and --join",
+        };
+        let reason = format!(
+            "the file of database {name:?} is gone from this node's directory, and cannot be \
+             rebuilt from the log: {remedy}. An older copy in its place would corrupt the \
+             database. If no member has the file, drop the database with `ringlite recover`, and \
+             load its backup with `ringlite restore`"
+        );
+        context.effects.push_back(Effect::Halt { reason });
     }
 }
 

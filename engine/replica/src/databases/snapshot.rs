@@ -66,6 +66,9 @@ pub(crate) struct Snapshots {
     wanted: BTreeSet<NodeId>,
     /// On the leader, by member.
     sending: BTreeMap<NodeId, Sending>,
+    /// The members that have needed one, until their logs reach its base. That outlasts failed
+    /// transfers.
+    behind: BTreeMap<NodeId, LogIndex>,
     serial: u64,
     arrived: Option<Arrived>,
 }
@@ -75,6 +78,12 @@ impl Snapshots {
     pub(super) fn stop_sending(&mut self) {
         self.wanted.clear();
         self.sending.clear();
+        self.behind.clear();
+    }
+
+    /// Whether a member cannot acknowledge entries before it has installed a snapshot.
+    pub(crate) fn is_needed_by(&self, member: NodeId) -> bool {
+        self.behind.contains_key(&member)
     }
 
     /// The index after which outgoing snapshots need the log.
@@ -183,6 +192,7 @@ impl Databases {
                 catch_up: None,
             };
             self.snapshots.sending.insert(to, sending);
+            self.snapshots.behind.insert(to, base.index);
             let head = SnapshotHead {
                 id,
                 base,
@@ -196,6 +206,10 @@ impl Databases {
 
     /// Releases the log that members no longer need after their snapshots.
     pub(crate) fn release_holds(&mut self, context: &mut Context) {
+        self.snapshots.behind.retain(|id, base| {
+            let mut peers = context.raft.peers();
+            peers.any(|peer| peer.id == *id && peer.role.replicates() && peer.matched < *base)
+        });
         if self.snapshots.sending.is_empty() {
             return;
         }
@@ -280,7 +294,7 @@ impl Databases {
             base: head.base,
             configuration: head.configuration,
         });
-        context.applied = base;
+        (context.applied, context.last_write) = (base, base);
         *writes = WriteTable::restore(&head.writes);
         self.parts.clear();
         self.parts_first = None;

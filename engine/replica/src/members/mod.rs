@@ -10,10 +10,12 @@ mod leadership_transfer;
 mod level;
 mod managed;
 mod preferred_leader;
+mod reports;
 mod roles;
 mod secondary_shards;
 mod settings;
 mod slow_disk;
+pub mod succession;
 mod superseded;
 
 use std::collections::BTreeSet;
@@ -31,6 +33,9 @@ pub use level::FormatLevels;
 pub(crate) use level::PeerLevels;
 pub use preferred_leader::Hold;
 use preferred_leader::Preference;
+pub(crate) use preferred_leader::preferred_standby;
+use reports::Reports;
+pub use reports::{FollowerReport, Impairment};
 use secondary_shards::Following;
 pub(crate) use secondary_shards::WantedTransfer;
 pub use secondary_shards::{GuidanceStamp, follows};
@@ -50,6 +55,8 @@ pub(crate) struct Members {
     pub(crate) settings: Settings,
     pub(crate) transfer: LeadershipTransfer,
     pub(crate) preference: Preference,
+    pub(crate) reports: Reports,
+    pub(crate) leader_presence: succession::LeaderPresence,
     pub(crate) disks: Disks,
     pub(crate) disk_lag: DiskLag,
     pub(crate) recovered: Recovered,

@@ -3,10 +3,14 @@
 //! Elections ignore priorities, so a failover never waits for a preferred node. Leadership then
 //! only moves to a strictly higher priority, which rules out cycles. A leader that transfers for
 //! another reason sends its successor a [`Hold`], so that the transfer is not undone.
+//!
+//! A priority must not cost availability. So the voter has to reach all voters that the leader
+//! reaches, and has to stay fit for longer after each leadership that has not lasted.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use ringlite_raft::{FormatLevel, Message, NodeId, Term};
+use ringlite_raft::{FormatLevel, MemberRole, Message, NodeId, Term};
 
 use super::Members;
 use super::leadership_transfer::Purpose;
@@ -16,6 +20,9 @@ use crate::context::Context;
 /// A voter must have been fit to lead for this many election timeouts, but at most for 2 s.
 const FIT_TIMEOUTS: u64 = 2;
 const FIT_TICKS_MAX: u64 = 200;
+/// That time doubles with each leadership in a row that the voter has lost within a minute.
+const LASTING_TICKS: u64 = 6_000;
+const FIT_DOUBLINGS_MAX: u32 = 9;
 /// A hold belongs to an election that ends within this many election timeouts of its arrival.
 const HOLD_ELECTION_TIMEOUTS: u64 = 2;
 /// How long a leader that has stepped aside is passed over, unless it restarts. It doubles each
@@ -61,12 +68,24 @@ struct ReceivedHold {
     at_tick: u64,
 }
 
+/// A transfer for a priority, until it is known whether the new leader has lasted.
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    voter: NodeId,
+    /// The term in which this node was the leader.
+    term: Term,
+    ends_at: u64,
+}
+
 /// The state of this node's preference for another leader.
 #[derive(Debug, Default)]
 pub(crate) struct Preference {
     /// The voter that should lead, and the tick since which it has been that voter.
     candidate: Option<(NodeId, u64)>,
     hold: Option<ReceivedHold>,
+    trial: Option<Trial>,
+    /// For each voter, how many trials in a row it has failed.
+    failures: BTreeMap<NodeId, u32>,
 }
 
 impl Preference {
@@ -83,13 +102,34 @@ impl Preference {
     }
 
     pub(super) fn elected(&mut self, context: &Context) {
-        let ticks = HOLD_ELECTION_TIMEOUTS * election_ticks(context);
+        let ticks = HOLD_ELECTION_TIMEOUTS * context.election_ticks();
         self.hold.take_if(|it| it.at_tick + ticks < context.now);
         self.candidate = None;
     }
 
     pub(crate) fn disconnected(&mut self, peer: NodeId) {
         (self.hold).take_if(|it| it.from == peer && it.hold != Hold::Manual);
+    }
+
+    fn judge_trial(&mut self, context: &Context) {
+        let (Some(trial), Some(leader)) = (self.trial, context.raft.leader()) else {
+            return;
+        };
+        let is_over = context.now >= trial.ends_at;
+        if leader != trial.voter && context.raft.status().term > trial.term {
+            let failures = self.failures.entry(trial.voter).or_default();
+            *failures = FIT_DOUBLINGS_MAX.min(*failures + 1);
+            self.trial = None;
+        } else if is_over {
+            self.failures.retain(|voter, _| *voter != leader);
+            self.trial = None;
+        }
+    }
+
+    /// How long a voter must have been fit.
+    fn fit_ticks(&self, context: &Context, voter: NodeId) -> u64 {
+        let ticks = (FIT_TIMEOUTS * context.election_ticks()).min(FIT_TICKS_MAX);
+        ticks << self.failures.get(&voter).unwrap_or(&0)
     }
 
     fn is_manual(&self) -> bool {
@@ -108,9 +148,12 @@ impl Preference {
 impl Members {
     /// On each tick: the voter to which this leader should transfer leadership for its priority.
     pub(crate) fn preferred_successor(&mut self, context: &Context) -> Option<NodeId> {
+        self.preference.judge_trial(context);
         let own = context.leader_priority_of(context.raft.id());
         let outranks = |id: &NodeId| {
-            context.leader_priority_of(*id) > own && !self.preference.avoids(context, *id)
+            context.leader_priority_of(*id) > own
+                && !self.preference.avoids(context, *id)
+                && !self.reports.would_cut_off_voter(context, *id)
         };
         let voters = context.raft.configuration().voters().filter(outranks);
         let may_transfer = context.serving && !context.is_flushing && !self.preference.is_manual();
@@ -118,8 +161,7 @@ impl Members {
         let candidate = &mut self.preference.candidate;
         candidate.take_if(|(id, _)| Some(*id) != best);
         let (id, since) = *candidate.get_or_insert((best?, context.now));
-        let fit_ticks = (FIT_TIMEOUTS * election_ticks(context)).min(FIT_TICKS_MAX);
-        (context.now - since >= fit_ticks).then_some(id)
+        (context.now - since >= self.preference.fit_ticks(context, id)).then_some(id)
     }
 
     /// The target of a transfer that names none. Without priorities, Raft chooses.
@@ -142,10 +184,18 @@ impl Members {
         })
     }
 
-    /// Asks the target of a transfer not to give the leadership away for a priority.
-    pub(crate) fn send_hold(&self, context: &mut Context, to: NodeId, purpose: Purpose) {
+    /// Asks the target of a transfer not to give the leadership away for a priority, or starts its
+    /// trial.
+    pub(crate) fn hand_over(&mut self, context: &mut Context, to: NodeId, purpose: Purpose) {
         let hold = match purpose {
-            Purpose::Preference => return,
+            Purpose::Preference => {
+                self.preference.trial = Some(Trial {
+                    voter: to,
+                    term: context.raft.status().term,
+                    ends_at: context.now + LASTING_TICKS,
+                });
+                return;
+            }
             Purpose::Manual => Hold::Manual,
             Purpose::Other => {
                 Hold::NotBack(HOLD_TICKS << self.disk_lag.episodes().min(HOLD_DOUBLINGS_MAX))
@@ -159,8 +209,23 @@ impl Members {
     }
 }
 
-fn election_ticks(context: &Context) -> u64 {
-    u64::from(context.config.raft.election_timeout_ticks_max)
+/// On a leader: a standby that has a higher priority than all voters, and could be one of them.
+pub(crate) fn preferred_standby(context: &Context) -> Option<NodeId> {
+    let configuration = context.raft.configuration();
+    // Two voters would tolerate no failure.
+    if !context.serving || configuration.voter_count() < 3 {
+        return None;
+    }
+    let priority = |id| context.leader_priority_of(id);
+    let highest = configuration.voters().map(priority).max()?;
+    let mut members = configuration.members().iter();
+    let standby = members.find(|member| {
+        member.role == MemberRole::Standby
+            && priority(member.id) > highest
+            && !context.is_silent(member.id)
+            && context.described(member).assigned.is_none()
+    });
+    standby.map(|member| member.id)
 }
 
 #[cfg(test)]

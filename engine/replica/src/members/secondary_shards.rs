@@ -188,6 +188,7 @@ impl Members {
             && !context.is_silent(id)
             && context.is_caught_up(id)
             && context.space_on(id).is_free()
+            && self.reports.impairment_of(id).is_none()
             && !self.capture.lacks_capture(context, id)
     }
 

@@ -112,6 +112,7 @@ impl Replica {
             // Raft has read it, and it took effect when it was appended.
             return 0;
         }
+        self.context.last_write = self.context.last_write.max(index);
         let expanded = self.deltas.take_sections(entry.id());
         let sections = match expanded.map_or_else(|| payload::decode(&entry.payload), Ok) {
             Ok(sections) => sections,

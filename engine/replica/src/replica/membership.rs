@@ -222,7 +222,7 @@ impl Replica {
             && !(transfer.awaits_transactions() && self.clients.has_open_transaction());
         match self.members.transfer.advance(&mut self.context, is_drained) {
             Some(TransferProgress::HandingOver(to, purpose)) => {
-                self.members.send_hold(&mut self.context, to, purpose);
+                self.members.hand_over(&mut self.context, to, purpose);
             }
             Some(TransferProgress::Over(result)) => self.end_transfer(result),
             None => {}

@@ -4,6 +4,7 @@
 mod admin;
 mod apply;
 mod files;
+mod health;
 mod membership;
 mod proposals;
 mod requests;
@@ -20,7 +21,7 @@ use crate::clients::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::Databases;
 use crate::deltas::Deltas;
-use crate::members::{Hold, Members};
+use crate::members::{FollowerReport, Hold, Members};
 use crate::request::{MayWrite, Reply, RequestId, SessionId, Until};
 use crate::speculation::Speculation;
 use crate::writes::{SavedWrites, WriteTable};
@@ -333,6 +334,7 @@ impl Replica {
         self.react_to_slow_disk();
         self.yield_without_capture();
         self.yield_to_preferred_voter();
+        self.check_health();
         self.expire_clients();
         self.abort_expired_uploads();
         self.clients
@@ -423,6 +425,12 @@ impl Replica {
                 if let Some(hold) = Hold::decode(body) {
                     return (self.members.preference).receive(&self.context, from, *term, hold);
                 }
+                if let Some(report) = FollowerReport::decode(body) {
+                    return self.members.reports.receive(&self.context, from, report);
+                }
+            }
+            Message::PreVoteReply { .. } => {
+                self.members.reports.probe_answered(&self.context, from);
             }
             // This node is stopping. The leader gives the transfer up, and keeps its role.
             Message::TimeoutNow { .. } if self.context.is_flushing => return,

@@ -18,6 +18,7 @@ mod long_runs;
 mod lost_transactions;
 mod members;
 mod partial_commits;
+mod priorities;
 mod prune;
 mod resuming;
 mod secondary_shards;

@@ -14,7 +14,7 @@ use ringlite_replica::payload::{
 };
 use ringlite_replica::request::{RequestId, SessionId};
 use ringlite_replica::{
-    Config, DatabaseFile, DatabaseId, Input, SnapshotHead, SnapshotId, SnapshotOutcome,
+    Config, DatabaseFile, DatabaseId, Impairment, Input, SnapshotHead, SnapshotId, SnapshotOutcome,
 };
 
 fn node() -> TestNode {
@@ -98,6 +98,10 @@ fn the_log_is_held_from_the_base_of_a_snapshot_until_that_is_abandoned() {
         node.log_base > head.base.index,
         "the log is no longer needed"
     );
+    let impairment = |node: &TestNode| node.replica().impairments().remove(&NodeId(3));
+    assert_eq!(impairment(&node), Some(Impairment::NeedsSnapshot));
+    node.handle_inputs([node.accepted_by(3, node.last()), Input::Tick]);
+    assert_eq!(impairment(&node), None);
 }
 
 #[test]

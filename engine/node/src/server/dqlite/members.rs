@@ -261,7 +261,8 @@ impl ClientConnection {
     pub(super) async fn status_json(&self, with_totals: bool) -> String {
         let (shards, users) = (&self.gateway.shards, self.gateway.shards.users());
         let levels = self.shard.with_replica(Replica::format_levels);
-        let mut first = ShardStatus::from(&self.shard.status());
+        let mut first =
+            (self.shard.handle()).with_impairments(ShardStatus::from(&self.shard.status()));
         for member in &mut first.members {
             let priority = (self.shard).with_replica(|it| it.leader_priority_of(NodeId(member.id)));
             member.leader_priority = (priority > 0).then_some(priority);

@@ -1,6 +1,5 @@
 //! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`].
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,8 +16,6 @@ use ringlite_runtime::executor;
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(in crate::shard) struct DuplicateDetector {
-    /// The claim because of which the shard has halted.
-    claim: RefCell<Option<Claim>>,
     peers: Rc<Peers>,
     shards: Shards,
     halt: Halt,
@@ -27,7 +24,6 @@ pub(in crate::shard) struct DuplicateDetector {
 impl DuplicateDetector {
     pub(in crate::shard) fn new(peers: &Rc<Peers>, shards: &Shards, halt: &Halt) -> Rc<Self> {
         Rc::new(Self {
-            claim: RefCell::default(),
             peers: Rc::clone(peers),
             shards: shards.clone(),
             halt: halt.clone(),
@@ -62,11 +58,6 @@ impl DuplicateDetector {
         response
     }
 
-    /// The claim of the older cluster to which this node has yielded.
-    pub(in crate::shard) fn take_claim(&self) -> Option<Claim> {
-        self.claim.take()
-    }
-
     /// Reports to the other members that the older cluster has recognised this node, until all of
     /// them are recognised or this cluster is no longer young.
     async fn report_recognition(self: Rc<Self>) {
@@ -93,16 +84,13 @@ impl DuplicateDetector {
     }
 
     fn yield_to(&self, claim: Claim) {
-        if self.claim.borrow().is_some() {
-            return;
-        }
-        self.halt.raise(format!(
+        let reason = format!(
             "{} lists this node as a member of its cluster, but this node has just started a new \
              cluster with an empty data directory: was its disk replaced, or is it not mounted? It \
              steps aside so that no client writes to an empty database. Mount the disk, or start \
              the node again to rejoin",
             claim.member
-        ));
-        self.claim.replace(Some(claim));
+        );
+        self.halt.give_way(claim, reason);
     }
 }

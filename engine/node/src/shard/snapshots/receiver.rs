@@ -3,15 +3,18 @@
 use std::cell::{Cell, RefCell};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ringlite_raft::FormatLevel;
-use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
+use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_replica::{DatabaseId, Input, ShardPlace, SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::local_blocks::BLOCKS_AHEAD_MAX;
+use super::shortage::{Shortage, databases_of};
+use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
 use ringlite_log::{STAGING_RETENTION, StagingArea, StorageError};
+use ringlite_peers::Peers;
 use ringlite_peers::frame::Frame;
 use ringlite_runtime::executor::{self, Signal};
 use ringlite_runtime::tls::Stream;
@@ -87,16 +90,30 @@ pub(in crate::shard) struct SnapshotReceiver {
     /// The outcome of an installation, until the connection's task takes it.
     outcome: RefCell<Option<SnapshotOutcome>>,
     finished: Signal,
+    /// Set while the disk has no space for a snapshot.
+    shortage: RefCell<Option<Shortage>>,
+    place: ShardPlace,
+    node: u64,
     replica: ReplicaHandle,
+    shards: Shards,
 }
 
 impl SnapshotReceiver {
-    pub(in crate::shard) fn new(area: StagingArea, replica: &ReplicaHandle) -> Self {
+    pub(in crate::shard) fn new(
+        area: StagingArea,
+        replica: &ReplicaHandle,
+        peers: &Peers,
+        shards: &Shards,
+    ) -> Self {
         Self {
             staging: Rc::new(StagingLock::new(area)),
             outcome: RefCell::default(),
             finished: Signal::default(),
+            shortage: RefCell::default(),
+            place: peers.place(),
+            node: peers.identity().node,
             replica: replica.clone(),
+            shards: shards.clone(),
         }
     }
 
@@ -132,6 +149,54 @@ impl SnapshotReceiver {
         }
     }
 
+    fn free_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(self.area().databases());
+        disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
+    /// Whether a snapshot of these databases is known not to fit.
+    fn lacks_space_for(&self, databases: &[DatabaseId]) -> bool {
+        let shortage = self.shortage.borrow();
+        (shortage.as_ref()).is_some_and(|it| it.lasts(databases, self.free_bytes(), Instant::now()))
+    }
+
+    /// Frees the space of a snapshot that has not fitted, which the log may need.
+    async fn begin_shortage(
+        &self,
+        base: LogIndex,
+        databases: Vec<DatabaseId>,
+        free_before: u64,
+    ) -> Result<()> {
+        clear(self.area().clone()).await?;
+        // Some file systems report the space of deleted files only later.
+        let free_bytes = self.free_bytes().max(free_before);
+        let shortage = Shortage::new(self.shortage.take(), base, databases, free_bytes);
+        self.set_shortage(Some(shortage));
+        Ok(())
+    }
+
+    /// On each tick: ends the shortage once the member has caught up, by whichever means.
+    pub(in crate::shard) fn check_shortage(&self) {
+        let commit = || self.replica.with(|replica| replica.consensus().commit);
+        if (self.shortage.borrow().as_ref()).is_some_and(|it| it.base <= commit()) {
+            self.set_shortage(None);
+        }
+    }
+
+    fn set_shortage(&self, shortage: Option<Shortage>) {
+        let (prefix, node) = (self.place.prefix(), self.node);
+        let warning = shortage.as_ref().map(|_| {
+            format!(
+                "{prefix}node {node} cannot catch up, because its disk has no space for a \
+                 snapshot: free as much space as the databases take, or start it with an empty \
+                 data directory and --join"
+            )
+        });
+        self.shortage.replace(shortage);
+        let source = format!("{prefix}snapshot");
+        self.shards.set_warnings(&source, Vec::from_iter(warning));
+    }
+
     /// Receives a snapshot on a connection that a leader has opened, and has it installed. Both
     /// nodes support the format `level`.
     pub(in crate::shard) async fn receive(&self, mut stream: Stream, level: FormatLevel) {
@@ -153,11 +218,8 @@ impl SnapshotReceiver {
             }
         };
         if let Err(error) = ended.await {
-            match is_disk_full(&error) {
-                true => warn!(
-                    "the disk has no space for a snapshot, which needs as much free space as the \
-                     databases take: {error}"
-                ),
+            match self.shortage.borrow().is_some() {
+                true => debug!("the incoming snapshot was rejected: {error}"),
                 false => info!("the incoming snapshot was interrupted: {error}"),
             }
             let number = guard.number;
@@ -198,13 +260,35 @@ async fn receive_all(
     let Frame::Offer(head) = Frame::read(stream).await? else {
         return Err(out_of_sequence());
     };
-    let area = guard.staging.area.clone();
     if !receiver
         .replica
         .with(|replica| replica.wants_snapshot(&head))
     {
-        return clear(area).await;
+        return clear(receiver.area().clone()).await;
     }
+    let (base, databases) = (head.base.index, databases_of(&head));
+    if receiver.lacks_space_for(&databases) {
+        let reason = "the member's disk has no space for a snapshot";
+        return Err(Error::new(ErrorKind::StorageFull, reason));
+    }
+    let free_before = receiver.free_bytes();
+    let received = receive_offered(receiver, stream, guard, level, head).await;
+    if received.as_ref().is_err_and(is_disk_full) {
+        receiver
+            .begin_shortage(base, databases, free_before)
+            .await?;
+    }
+    received
+}
+
+async fn receive_offered(
+    receiver: &SnapshotReceiver,
+    stream: &mut Stream,
+    guard: &StagingGuard<'_>,
+    level: FormatLevel,
+    head: SnapshotHead,
+) -> Result<()> {
+    let area = receiver.area().clone();
     let base = head.base.index;
     let own_area = area.clone();
     let blocks_ahead = (level >= FormatLevel::COMPRESSION).then_some(BLOCKS_AHEAD_MAX);

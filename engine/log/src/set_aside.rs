@@ -1,0 +1,54 @@
+//! The data that a node has set aside to join another cluster. Each copy is a data directory within
+//! the node's own, and is never deleted automatically.
+
+use std::path::{Path, PathBuf};
+
+use super::identity::{Claim, ClaimReason, Identity};
+use super::lineage::origin_of;
+use super::shard_directory;
+
+/// The cluster that the node has left was recovered, or continues with another member's data.
+const REPLACED: &str = "replaced-";
+/// That cluster was one that the node had bootstrapped.
+pub(super) const BOOTSTRAPPED: &str = "set-aside-";
+
+/// The directory for the data that yields in a comparison of logs.
+pub(super) fn replaced_path(root: &Path, incarnation: u64) -> PathBuf {
+    root.join(format!("{REPLACED}{incarnation:016x}"))
+}
+
+/// The directory for the data that yields to a claim.
+pub(super) fn path_for(root: &Path, claim: &Claim, identity: &Identity) -> PathBuf {
+    let (incarnation, origin) = (identity.incarnation, identity.cluster.map_or(0, origin_of));
+    root.join(match claim.reason {
+        // A member that has yielded in a comparison has its earlier data under this incarnation.
+        ClaimReason::Recovery => format!("{REPLACED}{incarnation:016x}-{origin:016x}"),
+        _ => format!("{BOOTSTRAPPED}{incarnation:016x}"),
+    })
+}
+
+/// The complete copies that recoveries have replaced.
+pub(super) fn replaced(root: &Path) -> impl Iterator<Item = PathBuf> {
+    starting_with(root, REPLACED).filter(|path| {
+        shard_directory::path_in(path, 0).exists() && matches!(Identity::load(path), Ok(Some(_)))
+    })
+}
+
+pub(super) fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = PathBuf> {
+    let entries = root.read_dir().into_iter().flatten().flatten();
+    let all =
+        entries.filter(|it| (it.file_name().as_encoded_bytes()).starts_with(prefix.as_bytes()));
+    all.map(|entry| entry.path())
+}
+
+/// Why the stopped node in this directory has left its cluster, if it has yet to set its data aside.
+pub fn pending_reason(root: &Path) -> Option<ClaimReason> {
+    let identity = Identity::load(root).ok()??;
+    identity.cluster?;
+    identity.pending_claim().map(|claim| claim.reason)
+}
+
+/// Whether the node has stopped only to join another cluster, and should be started again.
+pub fn needs_restart(root: &Path) -> bool {
+    pending_reason(root).is_some_and(|reason| reason != ClaimReason::Duplicate)
+}

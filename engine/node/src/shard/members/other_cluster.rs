@@ -1,0 +1,114 @@
+//! Reacts to a `--join` that names another running cluster: an unused node moves there, and any
+//! other one warns.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use ringlite_log::{Claim, ClaimReason};
+use ringlite_peers::other_cluster::{Stranger, identify};
+use ringlite_runtime::executor;
+
+use crate::shard::commands::ShardCommand;
+use crate::shard::{Shard, TICK};
+
+/// The pause between two rounds is a tenth of the node's uptime, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+impl Shard {
+    /// Watches the addresses of `--join`. `first_round` gets a message once a round has ended
+    /// without a move.
+    pub(crate) async fn watch_seeds(
+        self: Rc<Self>,
+        seeds: Vec<String>,
+        first_round: flume::Sender<()>,
+    ) {
+        let started = Instant::now();
+        while !self.halted.is_raised() {
+            let found = self.find_stranger(&seeds).await;
+            if let Some((address, _)) = found
+                && self.is_unused().await
+            {
+                self.try_to_move(address).await;
+            } else {
+                let warning = found.map(|(address, stranger)| self.warning(address, stranger));
+                self.shards.set_warnings("join", Vec::from_iter(warning));
+                // Only the start of the node may be waiting.
+                let _ = first_round.try_send(());
+            }
+            let pause = (started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
+            let percent = 50 + RandomState::new().hash_one(()) % 100;
+            executor::sleep(pause * percent as u32 / 100).await;
+        }
+    }
+
+    /// The first one, so that nodes with the same list choose the same.
+    async fn find_stranger<'a>(&self, seeds: &'a [String]) -> Option<(&'a str, Stranger)> {
+        let links = self.peers.links();
+        for address in seeds {
+            // A link reports who responds at a member's address.
+            if links.iter().all(|link| link.peer().address != *address)
+                && let Some(stranger) = identify(&self.peers, address, || self.is_alone()).await
+            {
+                return Some((address, stranger));
+            }
+        }
+        None
+    }
+
+    fn is_alone(&self) -> bool {
+        self.with_replica(|replica| replica.members().len() == 1)
+    }
+
+    /// Whether this node is alone, was never recovered, and has never had a database or a user.
+    async fn is_unused(&self) -> bool {
+        let identity = self.peers.identity();
+        while identity.has_bootstrapped_alone() && self.is_alone() && !self.halted.is_raised() {
+            let uses = self.shards.query(ShardCommand::HasBeenUsed).await;
+            if uses.contains(&Some(true)) {
+                return false;
+            }
+            if uses.len() == identity.shards as usize && !uses.contains(&None) {
+                return self.is_alone();
+            }
+            // A shard is still starting.
+            executor::sleep(TICK).await;
+        }
+        false
+    }
+
+    async fn try_to_move(&self, address: &str) {
+        if !self.moves.ask(&self.peers, address).await {
+            return;
+        }
+        // A client may have come meanwhile.
+        if !self.is_unused().await {
+            return self.moves.stay();
+        }
+        let claim = Claim {
+            reason: ClaimReason::Join,
+            member: address.to_owned(),
+            is_of_this_directory: false,
+            incarnation: self.peers.identity().incarnation,
+        };
+        let reason = format!(
+            "--join names {address}, which is in another cluster. This node has no data, so it \
+             leaves its own cluster, and joins that one when it starts again"
+        );
+        self.halted.give_way(claim, reason);
+    }
+
+    fn warning(&self, address: &str, stranger: Stranger) -> String {
+        let found = match stranger {
+            Stranger::OtherCluster => "is in another cluster",
+            Stranger::Copy => "runs on a copy of this node's data directory",
+        };
+        format!(
+            "--join of node {} names {address}, which {found}, and the two do not replicate to \
+             each other: to join it, save this node's data, and start it with an empty data \
+             directory. Otherwise correct --join",
+            self.peers.identity().node
+        )
+    }
+}

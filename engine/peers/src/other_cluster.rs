@@ -1,0 +1,111 @@
+//! Finds out whether an address of `--join` belongs to another cluster, and agrees on which of two
+//! unused nodes moves to the other.
+//!
+//! A node that wants to move first asks its target to stay. It asks only while it has given no such
+//! promise itself, and gives none while it asks. So its target does not move too, however the nodes
+//! name each other. Two that ask at the same moment reject each other, and retry after random
+//! pauses. Older versions never move, and their ordinary response counts as a promise.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use ringlite_raft::NodeId;
+
+use super::handshake::{Hello, Purpose, Verdict};
+use super::seeds::Seed;
+use super::{Peers, link};
+
+/// The value of `home` that turns a probe into a request to stay.
+const ASKS_TO_STAY: u32 = 1;
+/// By then the other node has no cluster any more, so that no node can move to it.
+const PROMISE_TIME: Duration = Duration::from_secs(10);
+
+/// A running node that is not one of this node's members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stranger {
+    /// It belongs to another cluster.
+    OtherCluster,
+    /// It runs on a copy of this node's data directory.
+    Copy,
+}
+
+/// Asks the node at an address to identify itself. Returns `None` if it does not respond, has no
+/// cluster, or is this node or one of its members.
+///
+/// Clones of one directory have the same cluster id. So if this node `is_alone`, another member with
+/// that id has joined a clone.
+pub async fn identify(
+    peers: &Peers,
+    address: &str,
+    is_alone: impl Fn() -> bool,
+) -> Option<Stranger> {
+    let (identity, response) = (peers.identity(), probe(peers, address, 0).await?);
+    let is_own = Some(response.cluster) == identity.cluster;
+    // A node that is still starting reports no address.
+    let is_elsewhere = ![peers.address.as_str(), ""].contains(&response.address.as_str());
+    if is_own && response.incarnation == identity.incarnation && is_elsewhere {
+        return Some(Stranger::Copy);
+    }
+    let has_joined_clone = response.incarnation != identity.incarnation && is_alone();
+    (response.cluster != 0 && (!is_own || has_joined_clone)).then_some(Stranger::OtherCluster)
+}
+
+/// Keeps a removed node from looking like the member of a clone to its former cluster.
+pub fn respond_as_removed(request: &Hello, response: &mut Hello) {
+    if (request.purpose, request.target, request.cluster)
+        == (Purpose::Link, NodeId(0), response.cluster)
+    {
+        response.cluster = 0;
+    }
+}
+
+/// Any node rejects the target 0, but identifies itself in its response.
+async fn probe(peers: &Peers, address: &str, home: u32) -> Option<Hello> {
+    let request = Hello {
+        home,
+        ..peers.hello(NodeId(0), Purpose::Link)
+    };
+    let dialled = link::dial_at(&Seed::at(address), &request, peers.transport()).await;
+    Some(dialled.ok()?.1)
+}
+
+/// This node's part in the agreement.
+#[derive(Default)]
+pub struct Moves {
+    /// Whether it is asking, or has got its promise.
+    is_leaving: Cell<bool>,
+    stays_until: Cell<Option<Instant>>,
+}
+
+impl Moves {
+    /// Asks the node at an address to stay. Returns whether this node may move to it.
+    pub async fn ask(&self, peers: &Peers, address: &str) -> bool {
+        if self.stays_until.get() > Some(Instant::now()) {
+            return false;
+        }
+        self.is_leaving.set(true);
+        let response = probe(peers, address, ASKS_TO_STAY).await;
+        let is_promised =
+            response.is_some_and(|it| it.verdict == Verdict::NotMe && it.cluster != 0);
+        self.is_leaving.set(is_promised);
+        is_promised
+    }
+
+    /// This node does not move after all.
+    pub fn stay(&self) {
+        self.is_leaving.set(false);
+    }
+
+    /// Gives or rejects the promise, if a hello asks for it.
+    pub fn respond(&self, request: &Hello, response: &mut Hello) {
+        if (request.purpose, request.target, request.home)
+            != (Purpose::Link, NodeId(0), ASKS_TO_STAY)
+        {
+            return;
+        }
+        match self.is_leaving.get() {
+            true => response.verdict = Verdict::NotFormed,
+            false => self.stays_until.set(Some(Instant::now() + PROMISE_TIME)),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! What followers report to their leader beyond Raft's responses: why they could not take over, and
+//! which voters they cannot reach.
+//!
+//! A follower repeats its report while it has something to say, and the leader forgets a report
+//! that is not repeated. So a lost message, or a member of an older version, needs no special case.
+
+use std::collections::BTreeMap;
+
+use ringlite_raft::{EntryId, FormatLevel, MEMBERS_MAX, Message, NodeId, Term};
+
+use crate::Effect;
+use crate::context::Context;
+
+/// The first byte of the message. Those of deltas and holds are lower.
+const REPORT_KIND: u8 = 4;
+/// Reports follow the heartbeat interval, but are at most this far apart.
+const INTERVAL_TICKS_MAX: u32 = 50;
+/// A report expires after this many election timeouts.
+const LIFETIME_TIMEOUTS: u64 = 2;
+
+/// Why a member that is running could not acknowledge entries, or could not lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// Its disk has no space for the log.
+    FullDisk = 1,
+    /// A write of its log has not completed.
+    HangingDisk = 2,
+    /// Its log has lost entries, which the leader has yet to send again.
+    CorruptLog = 3,
+    /// It lacks the file of a database.
+    MissingFile = 4,
+    /// It needs entries that have been compacted. Only the leader knows this.
+    NeedsSnapshot = 5,
+}
+
+impl Impairment {
+    const ALL: [Self; 5] = [
+        Self::FullDisk,
+        Self::HangingDisk,
+        Self::CorruptLog,
+        Self::MissingFile,
+        Self::NeedsSnapshot,
+    ];
+
+    /// Its name in the status.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::FullDisk => "full_disk",
+            Self::HangingDisk => "hanging_disk",
+            Self::CorruptLog => "corrupt_log",
+            Self::MissingFile => "missing_file",
+            Self::NeedsSnapshot => "needs_snapshot",
+        }
+    }
+}
+
+/// A follower's report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FollowerReport {
+    /// Its own impairment, if it has one.
+    pub impairment: Option<Impairment>,
+    /// The voters that do not respond to it. It checks that only if it outranks the leader.
+    pub unreached: Vec<NodeId>,
+}
+
+impl FollowerReport {
+    /// Its message, which belongs to no term.
+    pub fn encode(&self) -> Message {
+        let mut body = vec![REPORT_KIND, self.impairment.map_or(0, |it| it as u8)];
+        body.extend(self.unreached.iter().flat_map(|id| id.0.to_le_bytes()));
+        let (term, body) = (Term(0), body.into());
+        Message::Application { term, body }
+    }
+
+    /// Parses the body of a [`Message::Application`]. Returns `None` for any other message.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let (&code, ids) = body.strip_prefix(&[REPORT_KIND])?.split_first()?;
+        let impairment = Impairment::ALL.into_iter().find(|it| *it as u8 == code);
+        let (ids, rest) = ids.as_chunks();
+        let is_valid = impairment.is_some() == (code != 0) && rest.is_empty();
+        (is_valid && ids.len() <= MEMBERS_MAX).then(|| Self {
+            impairment,
+            unreached: Vec::from_iter(ids.iter().map(|id| NodeId(u64::from_le_bytes(*id)))),
+        })
+    }
+}
+
+/// The reports that this node sends and receives.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    /// Each member's last report, with the tick at which it expires.
+    received: BTreeMap<NodeId, (FollowerReport, u64)>,
+    /// The tick until which each voter counts as reached.
+    reached_until: BTreeMap<NodeId, u64>,
+    next_at: u64,
+    /// Whether the leader may still hold a report that is not empty.
+    has_reported: bool,
+}
+
+impl Reports {
+    pub(crate) fn receive(&mut self, context: &Context, from: NodeId, report: FollowerReport) {
+        let lifetime = LIFETIME_TIMEOUTS * context.election_ticks();
+        self.received.insert(from, (report, context.now + lifetime));
+    }
+
+    /// Records a response to a probe, or to any other pre-vote.
+    pub(crate) fn probe_answered(&mut self, context: &Context, from: NodeId) {
+        let until = context.now + context.election_ticks();
+        self.reached_until.insert(from, until);
+    }
+
+    /// On each tick: sends this node's report, if one is due.
+    pub(crate) fn tick(
+        &mut self,
+        context: &mut Context,
+        own: impl Fn(&Context) -> Option<Impairment>,
+    ) {
+        let (now, id) = (context.now, context.raft.id());
+        self.received.retain(|_, (_, until)| *until > now);
+        self.reached_until.retain(|_, until| *until > now);
+        let leader = context.raft.leader().filter(|leader| *leader != id);
+        let is_due = now >= self.next_at && context.format_level() >= FormatLevel::UNATTENDED;
+        let Some(leader) = leader.filter(|_| is_due) else {
+            return;
+        };
+        self.next_at = now + u64::from(context.config.raft.heartbeat_ticks.min(INTERVAL_TICKS_MAX));
+        let mut unreached = probe_voters(context, leader);
+        unreached.retain(|voter| !self.reached_until.contains_key(voter));
+        let report = FollowerReport {
+            impairment: own(context),
+            unreached,
+        };
+        let has_content = report != FollowerReport::default();
+        if std::mem::replace(&mut self.has_reported, has_content) || has_content {
+            send(context, leader, report.encode());
+        }
+    }
+
+    /// The impairment that a member has reported.
+    pub(crate) fn impairment_of(&self, member: NodeId) -> Option<Impairment> {
+        self.received.get(&member)?.0.impairment
+    }
+
+    /// Whether a member fails to reach a voter that this leader reaches.
+    pub(super) fn would_cut_off_voter(&self, context: &Context, member: NodeId) -> bool {
+        let is_reached =
+            |id: &NodeId| context.raft.configuration().is_voter(*id) && !context.is_silent(*id);
+        let report = self.received.get(&member);
+        report.is_some_and(|(report, _)| report.unreached.iter().any(is_reached))
+    }
+}
+
+/// If this node may get the leadership for its priority, probes the other voters and returns them.
+///
+/// The probe is a pre-vote for term 0. Every version rejects that, so it changes nothing, and the
+/// response shows that messages pass in both directions.
+fn probe_voters(context: &mut Context, leader: NodeId) -> Vec<NodeId> {
+    let (own, configuration) = (context.raft.id(), context.raft.configuration());
+    if !configuration.is_voter(own)
+        || context.leader_priority_of(own) <= context.leader_priority_of(leader)
+    {
+        return Vec::new();
+    }
+    let others = Vec::from_iter(
+        configuration
+            .voters()
+            .filter(|id| ![own, leader].contains(id)),
+    );
+    for voter in &others {
+        let (term, last) = (Term(0), EntryId::default());
+        send(context, *voter, Message::PreVote { term, last });
+    }
+    others
+}
+
+fn send(context: &mut Context, to: NodeId, message: Message) {
+    let after = None;
+    (context.effects).push_back(Effect::Send { to, message, after });
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn body_of(report: &FollowerReport) -> Vec<u8> {
+        match report.encode() {
+            Message::Application { body, .. } => body.to_vec(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_report_has_its_documented_bytes() {
+        let report = FollowerReport {
+            impairment: Some(Impairment::MissingFile),
+            unreached: vec![NodeId(258)],
+        };
+        assert_eq!(body_of(&report), [4, 4, 2, 1, 0, 0, 0, 0, 0, 0]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn only_the_encoding_of_a_report_is_decoded(
+            kind in 3..6_u8,
+            code in 0..8_u8,
+            rest in prop::collection::vec(any::<u8>(), 0..18),
+        ) {
+            let body = [&[kind, code][..], &rest].concat();
+            let is_report = kind == REPORT_KIND && code <= 5 && rest.len() % 8 == 0;
+            let again = FollowerReport::decode(&body).as_ref().map(body_of);
+            prop_assert_eq!(again, is_report.then_some(body));
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Which members could acknowledge entries and lead, and what this one has stored.
+
+use std::collections::BTreeMap;
+
+use ringlite_raft::{EntryId, LogIndex, NodeId};
+
+use super::Replica;
+use crate::DiskSpace;
+use crate::context::Context;
+use crate::databases::Catalogue;
+use crate::members::succession::{self, Decision, Situation};
+use crate::members::{Impairment, preferred_standby};
+
+impl Replica {
+    /// The impaired members, as far as this node knows them. Only a leader knows about others.
+    pub fn impairments(&self) -> BTreeMap<NodeId, Impairment> {
+        let own = own_impairment(&self.context, &self.databases.catalogue);
+        let others = self.context.raft.peers().filter_map(|peer| {
+            let is_behind = self.databases.snapshots.is_needed_by(peer.id);
+            let reported = self.members.reports.impairment_of(peer.id);
+            Some((
+                peer.id,
+                reported.or(is_behind.then_some(Impairment::NeedsSnapshot))?,
+            ))
+        });
+        others
+            .chain(own.map(|it| (self.context.raft.id(), it)))
+            .collect()
+    }
+
+    /// On a leader: a standby that would lead for its priority if it were a voter.
+    pub fn preferred_standby(&self) -> Option<NodeId> {
+        preferred_standby(&self.context)
+    }
+
+    /// What to do about a recovered cluster that has taken over this one's log up to `fork`.
+    pub fn succession(&self, fork: EntryId) -> Decision {
+        let (context, raft) = (&self.context, self.context.raft.status());
+        let last_write = context.last_write.clamp(raft.base, raft.commit);
+        succession::decide(&Situation {
+            fork,
+            last_write: context.raft.entry_id(last_write).unwrap_or_default(),
+            unapplied: (context.raft.entry_id(raft.last)).filter(|it| it.index > context.applied),
+            leader: self.members.leader_presence,
+        })
+    }
+
+    /// Whether the shard may ever have had a database; `None` unless this node serves as its leader.
+    pub fn has_been_used(&self) -> Option<bool> {
+        (self.context.serving).then_some(self.context.last_write > LogIndex::ZERO)
+    }
+
+    /// On each tick.
+    pub(super) fn check_health(&mut self) {
+        let has_leader = self.context.serving_leader().is_some();
+        self.members.leader_presence.tick(has_leader);
+        let own = |context: &Context| own_impairment(context, &self.databases.catalogue);
+        self.members.reports.tick(&mut self.context, own);
+    }
+}
+
+fn own_impairment(context: &Context, catalogue: &Catalogue) -> Option<Impairment> {
+    let raft = context.raft.status();
+    // A log without space does not complete its writes either.
+    if context.disk_space == DiskSpace::Exhausted {
+        Some(Impairment::FullDisk)
+    } else if raft.disk_stalled {
+        Some(Impairment::HangingDisk)
+    } else if raft.debt.is_some() {
+        Some(Impairment::CorruptLog)
+    } else {
+        catalogue.missing_file().map(|_| Impairment::MissingFile)
+    }
+}

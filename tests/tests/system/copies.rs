@@ -1,0 +1,200 @@
+//! Nodes that start from a disk image, from a copy of a directory, or without a file.
+
+use std::process::Command;
+
+use ringlite::Client;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use serde_json::Value;
+
+use super::http::status_of;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+
+/// Starts a node without `--join`, and stops it again.
+fn run_alone(nodes: &mut Nodes, sql: Option<&str>) -> usize {
+    let number = nodes.add(str::to_owned);
+    nodes.restart(number);
+    wait_for_status(nodes, number, |status| status["leader"].is_object());
+    if let Some(sql) = sql {
+        let mut client = Client::connect_to(&nodes.nodes[number].address).unwrap();
+        client.open("app").unwrap();
+        client.execute(sql, &[]).unwrap();
+    }
+    nodes.stop(number);
+    number
+}
+
+fn copy_of(nodes: &mut Nodes, original: usize) -> usize {
+    let number = nodes.add(str::to_owned);
+    let mut copy = Command::new("cp");
+    copy.arg("-aT")
+        .args([original, number].map(|at| &nodes.nodes[at].data));
+    assert!(copy.status().unwrap().success());
+    number
+}
+
+fn start_with_join(nodes: &mut Nodes, number: usize, seeds: &[usize]) {
+    let seeds = Vec::from_iter(seeds.iter().map(|at| nodes.nodes[*at].address.clone()));
+    nodes.set_arguments(&["--join", &seeds.join(",")]);
+    nodes.restart(number);
+    nodes.set_arguments(&[]);
+}
+
+fn wait_for_status(nodes: &Nodes, number: usize, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    wait_until("a status", || {
+        let client = Client::connect_to(&nodes.nodes[number].address);
+        let status = client
+            .and_then(|mut it| it.status())
+            .map_err(|error| error.to_string())?;
+        is_wanted(&status)
+            .then(|| status.clone())
+            .ok_or_else(|| status.to_string())
+    })
+}
+
+fn wait_for_warning(nodes: &Nodes, number: usize, words: &str) -> Value {
+    wait_for_status(nodes, number, |status| {
+        status["warnings"].to_string().contains(words)
+    })
+}
+
+fn member_count(status: &Value) -> usize {
+    status["members"].as_array().unwrap().len()
+}
+
+#[test]
+fn an_unused_node_joins_the_cluster_that_starts_before_or_after_it() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let site = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let early = run_alone(&mut nodes, None);
+    let late = copy_of(&mut nodes, early);
+    start_with_join(&mut nodes, early, &[site]);
+    // An address that does not respond is harmless.
+    let alone = wait_for_status(&nodes, early, |status| status["leader"].is_object());
+    assert!(alone["warnings"].is_null(), "{alone}");
+    nodes.restart(site);
+    wait_for_status(&nodes, site, |status| member_count(status) == 2);
+    start_with_join(&mut nodes, late, &[site]);
+    wait_for_status(&nodes, site, |status| member_count(status) == 3);
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes.assert_identical("app");
+}
+
+#[test]
+fn unused_clones_that_name_each_other_form_one_cluster() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let image = run_alone(&mut nodes, None);
+    let clones = [(); 3].map(|()| copy_of(&mut nodes, image));
+    let [first, second, third] = clones;
+    start_with_join(&mut nodes, first, &[second]);
+    start_with_join(&mut nodes, second, &[first]);
+    wait_for_status(&nodes, first, |status| member_count(status) == 2);
+    start_with_join(&mut nodes, third, &clones);
+    for number in clones {
+        wait_for_status(&nodes, number, |status| member_count(status) == 3);
+    }
+    let has_moved = |at: &usize| nodes.words(*at).contains("leaves its own cluster");
+    assert_eq!([first, second].into_iter().filter(has_moved).count(), 1);
+}
+
+#[test]
+fn a_clone_joins_through_a_clone_that_has_joined() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let first = run_alone(&mut nodes, None);
+    let [second, third] = [(); 2].map(|()| copy_of(&mut nodes, first));
+    nodes.restart(first);
+    start_with_join(&mut nodes, second, &[first]);
+    wait_for_status(&nodes, second, |status| member_count(status) == 2);
+    start_with_join(&mut nodes, third, &[second]);
+    wait_for_status(&nodes, third, |status| member_count(status) == 3);
+}
+
+#[test]
+fn a_used_node_stays_and_names_a_remedy_that_works() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let site = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let clone = copy_of(&mut nodes, site);
+    let emptied = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    nodes.restart(emptied);
+    wait_for_status(&nodes, emptied, |status| status["leader"].is_object());
+    nodes.cluster(&["drop", "app", "--yes"]).succeeded();
+    nodes.stop(emptied);
+    let recovered = run_alone(&mut nodes, None);
+    std::fs::remove_file(nodes.nodes[recovered].data.join("identity")).unwrap();
+    nodes.recover(recovered);
+
+    nodes.restart(site);
+    for (number, words) in [
+        (clone, "runs on a copy"),
+        (emptied, "in another cluster"),
+        (recovered, "in another cluster"),
+    ] {
+        start_with_join(&mut nodes, number, &[site]);
+        assert_eq!(member_count(&wait_for_warning(&nodes, number, words)), 1);
+        nodes.stop(number);
+    }
+    std::fs::remove_dir_all(&nodes.nodes[clone].data).unwrap();
+    start_with_join(&mut nodes, clone, &[site]);
+    wait_for_status(&nodes, site, |status| member_count(status) == 2);
+}
+
+fn three_voters(directory: &std::path::Path) -> Nodes {
+    let mut nodes = Nodes::start(PROGRAM, directory, &[]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let mut client = nodes.leader();
+    client.open("app").unwrap();
+    client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    nodes.assert_identical("app");
+    nodes
+}
+
+#[test]
+fn two_running_copies_of_a_member_are_reported() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = three_voters(directory.path());
+    nodes.stop(2);
+    let copy = copy_of(&mut nodes, 2);
+    nodes.restart(2);
+    nodes.restart(copy);
+    wait_for_warning(&nodes, 0, "runs twice");
+}
+
+#[test]
+fn a_voter_without_a_file_does_not_count_until_it_is_replaced() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = three_voters(directory.path());
+    let wait_for_losses = |nodes: &Nodes, count: u64| {
+        wait_until("the number of failures", || {
+            let status = nodes.cluster(&["status"]).stdout;
+            let json: Value = serde_json::from_str(&status).unwrap_or_default();
+            let is_reachable = |member: &Value| member["reachable"] == true;
+            let all = json["members"]
+                .as_array()
+                .is_some_and(|it| it.iter().all(is_reachable));
+            (all && json["losses_survived"] == count)
+                .then_some(())
+                .ok_or(status)
+        });
+    };
+    nodes.stop(2);
+    std::fs::remove_file(nodes.nodes[2].data.join("shard-0/databases/app")).unwrap();
+    nodes.restart(2);
+    wait_for_warning(&nodes, 2, "lacks the file of a database");
+    wait_for_status(&nodes, 0, |it| {
+        it["members"].to_string().contains("missing_file")
+    });
+    wait_for_losses(&nodes, 0);
+    assert_eq!(status_of(&nodes.nodes[2].address, "/readyz?sync"), 503);
+
+    nodes.stop(2);
+    std::fs::remove_dir_all(&nodes.nodes[2].data).unwrap();
+    nodes.join_as(2);
+    wait_for_losses(&nodes, 1);
+    nodes.assert_identical("app");
+}

@@ -3,6 +3,7 @@
 //! ```text
 //! ringlite/            the node's data directory
 //! ringlite.importing/  the same, until dqlite's files have been moved aside
+//! ringlite.restoring/  data that was set aside, while it replaces the data directory
 //! dqlite-original/     dqlite's files, after an import
 //! metadata1            a marker, which makes dqlite's own library reject the directory
 //! dqlite-lock          locked while Ringlite, or dqlite 1.16.5 or later, uses the directory
@@ -21,6 +22,7 @@ use crate::{Error, Result};
 
 const DATA: &str = "ringlite";
 const STAGING: &str = "ringlite.importing";
+const RESTORING: &str = "ringlite.restoring";
 const ORIGINAL: &str = "dqlite-original";
 const MARKER: &str = "metadata1";
 const LOCK: &str = "dqlite-lock";
@@ -36,6 +38,8 @@ pub(crate) enum State {
     Dqlite,
     /// An import has converted them, and was interrupted while it moved them aside.
     Converted,
+    /// A recovery was interrupted while it brought back data that had been set aside.
+    Restoring,
     Ringlite,
 }
 
@@ -48,6 +52,50 @@ impl Directory {
 
     pub(crate) fn staging(&self) -> PathBuf {
         self.0.join(STAGING)
+    }
+
+    pub(crate) fn restoring(&self) -> PathBuf {
+        self.0.join(RESTORING)
+    }
+
+    /// Makes a copy within the data directory the data directory, and keeps the present one within
+    /// it.
+    pub(crate) fn restore(&self, aside: &Path) -> Result<()> {
+        let moved = fs::rename(aside, self.restoring()).and_then(|()| sync(&self.0));
+        moved.map_err(Error::io("move", aside))?;
+        self.finish_restoring()
+    }
+
+    /// Completes that, also after a crash.
+    pub(crate) fn finish_restoring(&self) -> Result<()> {
+        let (restoring, data) = (self.restoring(), self.data());
+        if !restoring.exists() {
+            return Ok(());
+        }
+        let finish = || {
+            if data.exists() {
+                fs::rename(&data, restoring.join("incomplete"))?;
+                sync(&restoring)?;
+            }
+            fs::rename(&restoring, &data)?;
+            sync(&self.0)
+        };
+        finish().map_err(Error::io("complete the recovery in", &self.0))
+    }
+
+    /// A spare of dqlite may have no files, but switches back like any other member. dqlite takes
+    /// the empty file that then replaces the marker for an interrupted write, and removes it.
+    pub(crate) fn prepare_empty_original(&self) -> Result<()> {
+        let original = self.0.join(ORIGINAL);
+        let prepare = || {
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&original)?;
+            File::create(original.join(MARKER))?;
+            sync(&original)
+        };
+        prepare().map_err(Error::io("write", &original))
     }
 
     /// Locks the directory until the file is closed.
@@ -108,9 +156,16 @@ impl Directory {
         let has_marker = self.has_marker().map_err(failed())?;
         let has_dqlite = !self.dqlite_files().map_err(failed())?.is_empty();
         let has_data = !names_in(&self.data()).map_err(failed())?.is_empty();
-        let has_originals = !(names_in(&self.0.join(ORIGINAL)).map_err(failed())?).is_empty();
+        let originals = self.0.join(ORIGINAL);
+        let has_content =
+            |name: &String| originals.join(name).metadata().is_ok_and(|it| it.len() > 0);
+        let has_originals = names_in(&originals)
+            .map_err(failed())?
+            .iter()
+            .any(has_content);
         let directory = self.0.display();
         Err(Error::new(match (has_data, has_dqlite) {
+            _ if self.restoring().exists() => return Ok(State::Restoring),
             (true, false) => return Ok(State::Ringlite),
             (true, true) => format!(
                 "{directory} has both dqlite's files and Ringlite's: remove the outdated ones, \
@@ -160,6 +215,8 @@ impl Directory {
                 fs::remove_file(self.0.join(name))?;
             }
             if saved.exists() {
+                // That of a member without files has only an empty one.
+                drop(fs::remove_file(self.0.join(ORIGINAL).join(MARKER)));
                 fs::rename(&saved, self.0.join(ORIGINAL))?;
             }
             if data.exists() {
@@ -275,6 +332,20 @@ mod tests {
             for name in ["metadata1", "open-1"] {
                 let original = root.path().join(ORIGINAL).join(name);
                 assert_eq!(fs::read_to_string(original).unwrap(), name);
+            }
+        }
+    }
+
+    #[test]
+    fn restoring_resumes_after_each_of_its_steps_and_keeps_the_present_data() {
+        const RESTORED: &str = "ringlite.restoring/old";
+        for present in ["ringlite/new", "ringlite.restoring/incomplete/new"] {
+            let (_root, directory) = directory_with(&["marker", RESTORED, present]);
+            assert_eq!(directory.state().unwrap(), State::Restoring);
+            directory.finish_restoring().unwrap();
+            assert_eq!(directory.state().unwrap(), State::Ringlite);
+            for file in ["old", "incomplete/new"] {
+                assert!(directory.data().join(file).exists(), "{file}");
             }
         }
     }

@@ -11,6 +11,7 @@ mod error;
 mod ffi;
 mod import;
 mod node;
+mod running;
 mod settings;
 mod socket;
 

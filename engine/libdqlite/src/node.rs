@@ -1,13 +1,10 @@
 //! A node with dqlite's life cycle: created, configured, started once, and stopped.
 
-use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite::NodeBuilder;
 use ringlite_dqlite_files::Contents;
 use ringlite_log::member_list;
 use ringlite_node::startup::NodeSettings;
@@ -15,19 +12,16 @@ use ringlite_raft::EntryId;
 use ringlite_runtime::transport::Dialer;
 
 use crate::directory::{Directory, State};
+use crate::running::Running;
 use crate::{Error, ListedMember, Result, import, settings, socket};
-
-/// The kernel reduces this to its own limit.
-const LISTEN_BACKLOG: i32 = 4096;
 
 /// The node behind a `dqlite_node`. `include/dqlite.h` documents its operations.
 pub struct Node {
     directory: Directory,
     settings: NodeSettings,
     /// The bound socket, until the node starts.
-    socket: Option<OwnedFd>,
-    /// The node and the lock of its directory, which is released after it.
-    running: Option<(ringlite::Node, File)>,
+    socket: Option<socket::Bound>,
+    running: Option<Running>,
 }
 
 impl Node {
@@ -48,9 +42,7 @@ impl Node {
     pub fn bind(&mut self, address: &str) -> Result<String> {
         self.check_stopped()?;
         self.socket = None;
-        let (socket, bound) = socket::bind(address)?;
-        self.socket = Some(socket);
-        Ok(bound)
+        Ok(self.socket.insert(socket::bind(address)?).address.clone())
     }
 
     /// `dqlite_node_set_connect_func`.
@@ -82,29 +74,29 @@ impl Node {
 
     /// `dqlite_node_start`.
     pub fn start(&mut self) -> Result<()> {
-        let mut settings = self.effective_settings()?;
+        let settings = self.effective_settings()?;
         let unbound = || Error::misuse("the node has no socket: set its bind address first");
         let socket = self.socket.take().ok_or_else(unbound)?;
         let lock = self.directory.lock()?;
         // A node that bootstraps cannot be a spare without a log.
-        if self.stage(&settings, !settings.management.waits_to_be_added())? {
+        let is_added = settings.management.waits_to_be_added();
+        self.directory.finish_restoring()?;
+        if self.stage(&settings, !is_added)? {
             self.directory.install_staged()?;
+        } else if is_added && self.directory.state()? == State::Empty {
+            self.directory.prepare_empty_original()?;
         }
         member_list::check_copy(&self.directory.data())?;
-        let listening = rustix::net::listen(&socket, LISTEN_BACKLOG);
-        listening.map_err(|error| Error::new(format!("cannot listen: {error}")))?;
-        settings.listener = Some(Arc::new(socket));
-        let node = NodeBuilder::from_settings(settings).start()?;
+        let running = Running::start(settings, socket, lock)?;
         self.directory.mark()?;
-        self.running = Some((node, lock));
+        self.running = Some(running);
         Ok(())
     }
 
     /// `dqlite_node_stop`. Also returns the error that has stopped the node earlier, if any.
     pub fn stop(&mut self) -> Result<()> {
         let running = self.running.take();
-        let (node, _lock) = running.ok_or_else(|| Error::misuse("the node is not running"))?;
-        Ok(node.stop()?)
+        (running.ok_or_else(|| Error::misuse("the node is not running"))?).stop()
     }
 
     /// `dqlite_node_recover_ext`.
@@ -112,7 +104,18 @@ impl Node {
         let settings = self.effective_settings()?;
         let _lock = self.directory.lock()?;
         let (directory, staging) = (&self.directory, self.directory.staging());
+        directory.finish_restoring()?;
         if !self.stage(&settings, members.len() == 1)? {
+            if let Some(aside) = member_list::better_data_set_aside(&directory.data())? {
+                // First, so that an invalid list changes nothing.
+                member_list::request_recovery(&aside, members)?;
+                member_list::inherit_predecessors(&directory.data(), &aside)?;
+                warn!(
+                    "this member has not caught up: recovering the data in {}",
+                    aside.display()
+                );
+                return directory.restore(&aside);
+            }
             if member_list::has_log(&directory.data())? {
                 member_list::request_recovery(&directory.data(), members)?;
                 return directory.mark();
@@ -132,6 +135,7 @@ impl Node {
             State::Empty => EntryId::default(),
             State::Dqlite => ringlite_dqlite_files::read(&self.directory.0)?.last,
             State::Converted => member_list::last_entry(&self.directory.staging())?,
+            State::Restoring => member_list::last_entry(&self.directory.restoring())?,
             State::Ringlite => member_list::last_entry(&self.directory.data())?,
         })
     }
@@ -141,7 +145,7 @@ impl Node {
     fn stage(&self, settings: &NodeSettings, needs_log: bool) -> Result<bool> {
         let directory = &self.directory;
         match directory.state()? {
-            State::Empty | State::Ringlite => return Ok(false),
+            State::Empty | State::Ringlite | State::Restoring => return Ok(false),
             State::Converted => return Ok(true),
             State::Dqlite => directory.check_files_unused()?,
         }

@@ -13,6 +13,8 @@ use rustix::net::{SocketAddrAny, SocketAddrUnix, SocketFlags, SocketType, sockop
 use crate::{Error, Result};
 
 const PORT_DEFAULT: u16 = 8080;
+/// The kernel reduces this to its own limit.
+const LISTEN_BACKLOG: i32 = 4096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The kernel closes the sockets of a killed node only after it has torn down its io_uring.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,8 +26,22 @@ fn ip_address(address: &str) -> Option<SocketAddr> {
     address.parse().ok().or(without_port)
 }
 
-/// Binds a socket that does not listen yet. Returns it and its address.
-pub(crate) fn bind(address: &str) -> Result<(OwnedFd, String)> {
+/// A socket that does not listen yet.
+pub(crate) struct Bound {
+    socket: OwnedFd,
+    /// With the name that the kernel has chosen, if it has.
+    pub(crate) address: String,
+}
+
+impl Bound {
+    pub(crate) fn listen(self) -> Result<OwnedFd> {
+        let listening = rustix::net::listen(&self.socket, LISTEN_BACKLOG);
+        listening.map_err(|error| Error::new(format!("cannot listen: {error}")))?;
+        Ok(self.socket)
+    }
+}
+
+pub(crate) fn bind(address: &str) -> Result<Bound> {
     let place: Option<SocketAddrAny> = match address.strip_prefix('@') {
         Some("") => Some(SocketAddrUnix::new_unnamed().into()),
         Some(name) => SocketAddrUnix::new_abstract_name(name.as_bytes())
@@ -40,7 +56,8 @@ pub(crate) fn bind(address: &str) -> Result<(OwnedFd, String)> {
         let chosen = SocketAddrUnix::try_from(rustix::net::getsockname(&socket)?).ok();
         let name = chosen.as_ref().and_then(SocketAddrUnix::abstract_name);
         let name = name.map(|name| format!("@{}", String::from_utf8_lossy(name)));
-        Ok((socket, name.unwrap_or_else(|| address.to_owned())))
+        let address = name.unwrap_or_else(|| address.to_owned());
+        Ok(Bound { socket, address })
     });
     bound.map_err(|error| Error::new(format!("cannot bind {address}: {error}")))
 }

@@ -67,6 +67,13 @@ impl Member {
         Client::connect_to(&self.address).unwrap()
     }
 
+    /// The names of the data that recoveries have replaced.
+    fn set_aside(&self) -> Vec<String> {
+        let files = self.directory.path().join("ringlite").read_dir().unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("replaced-")).collect()
+    }
+
     fn as_voter(&self) -> ListedMember {
         ListedMember {
             id: self.id,
@@ -126,12 +133,18 @@ fn make_leader(members: &[Member], id: u64) {
     });
 }
 
-fn wait_for_role(members: &[Member], id: u64, role: Role) {
+#[track_caller]
+fn wait_for(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !roles(members).contains(&(id, role)) {
-        assert!(Instant::now() < deadline, "{:?}", roles(members));
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+#[track_caller]
+fn wait_for_role(members: &[Member], id: u64, role: Role) {
+    wait_for(|| roles(members).contains(&(id, role)));
 }
 
 /// Three voters with the key 1. Their ids are not in order of addition.
@@ -370,6 +383,176 @@ fn a_recovery_to_one_voter_needs_no_standby_and_its_leader_can_be_removed() {
     on_leader(&members, |it| it.remove_member(9));
     members[1].stop();
     assert_keys(&members, "12");
+}
+
+/// As Incus does after the loss of the quorum.
+#[test]
+fn survivors_follow_the_recovered_member_once_it_adds_them() {
+    let mut members = three_voters();
+    // After this first recovery, two members have already set data aside.
+    members.iter_mut().for_each(Member::stop);
+    let list: Vec<_> = members.iter().map(Member::as_voter).collect();
+    for member in &mut members {
+        member.offline().recover(list.clone()).unwrap();
+        member.start();
+    }
+    for id in [1, 5, 9] {
+        make_leader(&members, id);
+    }
+    members.iter_mut().for_each(Member::stop);
+    let list = vec![members[1].as_voter()];
+    members[1].offline().recover(list).unwrap();
+    members[1].start();
+    write(&members, 2);
+    for at in [0, 2] {
+        let earlier = members[at].set_aside().len();
+        members[at].start();
+        let (id, address) = (members[at].id, &members[at].address);
+        on_leader(&members[1..2], |it| it.add_member(id, address));
+        on_leader(&members[1..2], |it| it.assign_role(id, Role::Voter));
+        assert_eq!(members[at].set_aside().len(), earlier + 1);
+    }
+    members[1].stop();
+    assert_keys(&members, "12");
+}
+
+#[test]
+fn an_abandoned_recovery_does_not_displace_a_cluster_with_newer_writes() {
+    let mut members = three_voters();
+    make_leader(&members, 1);
+    members[2].stop();
+    let mut list: Vec<_> = members.iter().map(Member::as_voter).collect();
+    (list[0].role, list[1].role) = (MemberRole::Standby, MemberRole::Standby);
+    members[2].offline().recover(list).unwrap();
+    write(&members, 2);
+    // Both members then know that the write is committed.
+    make_leader(&members, 9);
+    members[2].start();
+    for member in &members[..2] {
+        let rejections = member.directory.path().join("ringlite/rejected-recoveries");
+        wait_for(|| rejections.exists());
+        let warnings = member.client().status().unwrap()["warnings"].to_string();
+        assert!(warnings.contains("a second cluster"), "{warnings}");
+    }
+    write(&members[..2], 3);
+    assert_keys(&members[..2], "123");
+
+    // The remedy that the warning names.
+    members[2].stop();
+    members[2].wipe();
+    members[2].start();
+    wait_for_role(&members, 5, Role::Spare);
+    make_leader(&members, 5);
+    assert_keys(&members, "123");
+}
+
+#[test]
+fn a_member_follows_only_one_of_two_rival_recoveries() {
+    let mut members = three_voters();
+    make_leader(&members, 9);
+    members.iter_mut().for_each(Member::stop);
+    let standbys = Vec::from_iter(members.iter().map(|member| ListedMember {
+        role: MemberRole::Standby,
+        ..member.as_voter()
+    }));
+    for at in [1, 2] {
+        let mut list = standbys.clone();
+        list[at].role = MemberRole::Voter;
+        members[at].offline().recover(list).unwrap();
+    }
+    members[0].start();
+    members[1].start();
+    write(&members[1..2], 2);
+    make_leader(&members[..2], 1);
+    members[..2].iter_mut().for_each(Member::stop);
+    members[2].start();
+    write(&members[2..], 3);
+    members[..2].iter_mut().for_each(Member::start);
+    // Time for the rivals to connect to each other.
+    std::thread::sleep(Duration::from_secs(3));
+    assert_keys(&members[..2], "12");
+    assert_keys(&members[2..], "13");
+    assert_eq!(members.each_ref().map(|it| it.set_aside().len()), [1, 0, 0]);
+}
+
+#[test]
+fn data_that_was_set_aside_counts_until_its_member_has_caught_up() {
+    let mut members = three_voters();
+    make_leader(&members, 9);
+    members.iter_mut().for_each(Member::stop);
+    let mut list: Vec<_> = members.iter().map(Member::as_voter).collect();
+    (list[0].role, list[2].role) = (MemberRole::Spare, MemberRole::Standby);
+    members[1].offline().recover(list).unwrap();
+    members[1].start();
+    write(&members, 2);
+    for at in [0, 2] {
+        members[at].start();
+        wait_for(|| members[at].set_aside().len() == 1);
+    }
+    make_leader(&members, 5);
+    members.iter_mut().for_each(Member::stop);
+    // The spare has got no log since.
+    for (at, keys) in [(0, "1"), (2, "12")] {
+        assert!(members[at].offline().last_entry().unwrap().index.0 > 0);
+        members[at]
+            .offline()
+            .recover(vec![members[at].as_voter()])
+            .unwrap();
+        members[at].start();
+        assert_keys(&members, keys);
+        members[at].stop();
+    }
+}
+
+#[test]
+fn a_member_that_has_missed_a_recovery_does_not_win_the_next_one() {
+    let mut members = three_voters();
+    make_leader(&members, 9);
+    members.iter_mut().for_each(Member::stop);
+    members[1]
+        .offline()
+        .recover(vec![members[1].as_voter()])
+        .unwrap();
+    members[1].start();
+    write(&members, 2);
+    members[1].stop();
+    let list: Vec<_> = members.iter().map(Member::as_voter).collect();
+    for member in &members {
+        member.offline().recover(list.clone()).unwrap();
+    }
+    members[1].start();
+    for at in [0, 2] {
+        members[at].start();
+    }
+    assert_keys(&members, "12");
+}
+
+#[test]
+fn voters_that_have_diverged_wait_for_a_recovery_that_chooses() {
+    let mut members = three_voters();
+    make_leader(&members, 1);
+    members[2].stop();
+    write(&members, 2);
+    members[..2].iter_mut().for_each(Member::stop);
+    let list = vec![members[2].as_voter()];
+    members[2].offline().recover(list).unwrap();
+    members[2].start();
+    write(&members[2..], 3);
+    members[2].stop();
+    let mut list: Vec<_> = members.iter().map(Member::as_voter).collect();
+    for member in &mut members {
+        member.offline().recover(list.clone()).unwrap();
+        member.start();
+    }
+    // Longer than they wait for a voter that does not respond.
+    std::thread::sleep(Duration::from_secs(12));
+    assert!(members.iter().all(|member| member.set_aside().is_empty()));
+
+    members.iter_mut().for_each(Member::stop);
+    (list[0].role, list[1].role) = (MemberRole::Spare, MemberRole::Spare);
+    members[2].offline().recover(list).unwrap();
+    members[2].start();
+    assert_keys(&members[2..], "13");
 }
 
 /// As LXD does when it enables clustering.

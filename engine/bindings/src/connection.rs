@@ -301,6 +301,9 @@ impl Connection {
             Ok(())
         });
         if ran.is_err() && !is_callers_transaction {
+            if is_left_open && self.in_transaction() {
+                self.losses.add_one();
+            }
             self.rollback(waiting);
         }
         self.is_private = false;

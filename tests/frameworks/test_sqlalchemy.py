@@ -292,9 +292,8 @@ def test_a_failover_aborts_the_transaction_but_keeps_the_connection(
                 connection.execute(items.insert().values(id=2))
             assert isinstance(raised.value.orig, ringlite.RetryableError)
             assert not raised.value.connection_invalidated
-            # A caller that ignores the errors cannot commit the rest of the transaction.
-            with pytest.raises(exc.OperationalError):
-                savepoint.rollback()
+            # A caller that ignores the error cannot commit the rest of the transaction.
+            savepoint.rollback()
             with pytest.raises(exc.OperationalError):
                 connection.execute(items.insert().values(id=3))
             connection.rollback()

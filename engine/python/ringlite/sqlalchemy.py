@@ -163,7 +163,7 @@ class RingliteDialect(SQLiteDialect):
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
         """In a lost transaction this would fail, and hide the cause behind a retryable error."""
         if not connection.connection.dbapi_connection._is_aborted():
-            super().do_rollback_to_savepoint(connection, name)
+            cast(Any, super()).do_rollback_to_savepoint(connection, name)
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         """A failover is no disconnect: the connection follows the leader after a rollback."""

@@ -344,6 +344,7 @@ impl ClientMachine {
         if self.after_loss != AfterLoss::Final {
             self.view.note_sent(call.number, traits);
         }
+        self.order.note_dispatch(call.number);
         call.may_commit = dispatch.may_commit;
         Ok(Action::Send(dispatch))
     }

@@ -110,13 +110,16 @@ impl CallOrder {
         self.change(number, |entry| entry.is_waiting = true);
     }
 
-    pub(super) fn set_sent_to(&mut self, number: u64, to: Destination) {
-        self.change(number, |entry| {
-            (entry.sent_to, entry.is_followed) = (Some(to), false);
-        });
+    /// Records that a call is about to be sent.
+    pub(super) fn note_dispatch(&mut self, number: u64) {
+        self.change(number, |entry| entry.is_followed = false);
         if let Some((_, before)) = self.ordered.range_mut(..number).next_back() {
             before.is_followed = true;
         }
+    }
+
+    pub(super) fn set_sent_to(&mut self, number: u64, to: Destination) {
+        self.change(number, |entry| entry.sent_to = Some(to));
         self.wake_first_from(number + 1);
     }
 

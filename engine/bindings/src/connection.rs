@@ -301,10 +301,10 @@ impl Connection {
             Ok(())
         });
         if ran.is_err() && !is_callers_transaction {
-            if is_left_open && self.in_transaction() {
+            self.rollback(waiting);
+            if is_left_open {
                 self.losses.add_one();
             }
-            self.rollback(waiting);
         }
         self.is_private = false;
         ran.map_err(|error| match error.kind {

@@ -218,7 +218,9 @@ impl DataDirectory {
 
     /// Whether a forced recovery has left that cluster, or is about to. Its members may still run.
     pub fn is_former_cluster(&self, cluster: u128) -> bool {
-        self.identity().cluster == Some(cluster)
+        let identity = self.identity();
+        identity.cluster == Some(cluster)
+            || identity.lineage.fork_from(origin_of(cluster)).is_some()
             || predecessors::load(self.root()).contains(&(cluster as u64))
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = P
     all.map(|entry| entry.path())
 }
 
-/// Why the stopped node in this directory has left its cluster, if it has yet to set its data aside.
+/// Why the stopped node in this directory has left its cluster, until it sets its data aside.
 pub fn pending_reason(root: &Path) -> Option<ClaimReason> {
     let identity = Identity::load(root).ok()??;
     identity.cluster?;

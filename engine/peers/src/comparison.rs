@@ -37,7 +37,7 @@ pub struct Comparison {
     callers: RefCell<BTreeMap<NodeId, String>>,
     /// The reports of the reachable nodes, with their incarnations.
     reports: RefCell<BTreeMap<NodeId, (Report, u64)>>,
-    /// The reachable nodes whose logs have diverged from this one's since an earlier recovery.
+    /// The nodes whose logs have diverged from this one's since an earlier recovery.
     diverged: RefCell<BTreeSet<NodeId>>,
 }
 
@@ -89,7 +89,10 @@ impl Comparison {
                 || others.iter().any(|report| report.last > own.last);
             let rival =
                 (pending.voters().into_iter()).find(|id| self.diverged.borrow().contains(id));
-            let waits = pending.is_requested && (is_early && may_be_stale || rival.is_some());
+            let is_newer_voter =
+                |it: &Report| it.last > own.last && pending.voters().contains(&it.id);
+            let may_lose_writes = rival.is_some() || others.iter().any(is_newer_voter);
+            let waits = pending.is_requested && (is_early && may_be_stale || may_lose_writes);
             let decision = match decide(&own, &pending.voters(), &others) {
                 Decision::Pledge(candidate) if candidate == own.id && waits => Decision::Wait,
                 decision => decision,
@@ -141,8 +144,8 @@ impl Comparison {
             let started = Instant::now();
             let response = poller.fetch_report(&peer).await;
             self.reports.borrow_mut().remove(&peer.id);
-            self.diverged.borrow_mut().remove(&peer.id);
             if let Some((report, relation)) = response {
+                self.diverged.borrow_mut().remove(&peer.id);
                 match relation {
                     Relation::Comparable => _ = self.reports.borrow_mut().insert(peer.id, report),
                     Relation::Diverged => _ = self.diverged.borrow_mut().insert(peer.id),

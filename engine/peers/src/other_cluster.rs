@@ -17,6 +17,8 @@ use super::{Peers, link};
 
 /// The value of `home` that turns a probe into a request to stay.
 const ASKS_TO_STAY: u32 = 1;
+/// The value of `target_incarnation` in the response to a probe, if the node has a leader.
+const HAS_LEADER: u64 = u64::MAX;
 /// By then the other node has no cluster any more, so that no node can move to it.
 const PROMISE_TIME: Duration = Duration::from_secs(10);
 
@@ -32,8 +34,8 @@ pub enum Stranger {
 /// Asks the node at an address to identify itself. Returns `None` if it does not respond, has no
 /// cluster, or is this node or one of its members.
 ///
-/// Clones of one directory have the same cluster id. So if this node `is_alone`, another member with
-/// that id has joined a clone.
+/// Clones of one directory have the same cluster id. So if this node `is_alone`, a member with
+/// that id and a leader has joined a clone. One without a leader may have been removed.
 pub async fn identify(
     peers: &Peers,
     address: &str,
@@ -46,16 +48,16 @@ pub async fn identify(
     if is_own && response.incarnation == identity.incarnation && is_elsewhere {
         return Some(Stranger::Copy);
     }
-    let has_joined_clone = response.incarnation != identity.incarnation && is_alone();
+    let has_joined_clone = response.incarnation != identity.incarnation
+        && response.target_incarnation == HAS_LEADER
+        && is_alone();
     (response.cluster != 0 && (!is_own || has_joined_clone)).then_some(Stranger::OtherCluster)
 }
 
-/// Keeps a removed node from looking like the member of a clone to its former cluster.
-pub fn respond_as_removed(request: &Hello, response: &mut Hello) {
-    if (request.purpose, request.target, request.cluster)
-        == (Purpose::Link, NodeId(0), response.cluster)
-    {
-        response.cluster = 0;
+/// Completes the response of a member that knows its leader, if the hello is a probe.
+pub fn report_leader(request: &Hello, response: &mut Hello) {
+    if (request.purpose, request.target) == (Purpose::Link, NodeId(0)) {
+        response.target_incarnation = HAS_LEADER;
     }
 }
 

@@ -113,6 +113,26 @@ fn a_clone_joins_through_a_clone_that_has_joined() {
 }
 
 #[test]
+fn an_unused_node_does_not_move_to_a_member_that_it_has_removed() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let first = run_alone(&mut nodes, None);
+    let second = run_alone(&mut nodes, None);
+    nodes.restart(first);
+    start_with_join(&mut nodes, second, &[first]);
+    wait_for_status(&nodes, second, |status| member_count(status) == 2);
+    nodes.stop(second);
+    let address = nodes.nodes[second].address.clone();
+    nodes.cluster(&["remove", &address]).succeeded();
+    nodes.stop(first);
+    nodes.restart(second);
+    start_with_join(&mut nodes, first, &[second]);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    wait_for_status(&nodes, first, |status| status["leader"].is_object());
+    assert!(!nodes.words(first).contains("leaves its own cluster"));
+}
+
+#[test]
 fn a_used_node_stays_and_names_a_remedy_that_works() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);

@@ -91,8 +91,9 @@ impl Shard {
     pub(crate) fn respond_to_peer(&self, hello: &Hello) -> Hello {
         let mut response = self.duplicates.respond(hello);
         self.moves.respond(hello, &mut response);
-        if self.with_replica(ringlite_replica::Replica::is_removed) {
-            ringlite_peers::other_cluster::respond_as_removed(hello, &mut response);
+        if self.with_replica(|replica| replica.serving_leader().is_some() && !replica.is_removed())
+        {
+            ringlite_peers::other_cluster::report_leader(hello, &mut response);
         }
         response
     }

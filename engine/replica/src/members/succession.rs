@@ -38,6 +38,8 @@ pub(crate) struct Situation {
     pub(crate) last_write: EntryId,
     /// The last entry of its log, unless it has been applied. It may be an acknowledged write.
     pub(crate) unapplied: Option<EntryId>,
+    /// Its last committed entry whose index is not above the fork's.
+    pub(crate) at_fork: EntryId,
     pub(crate) leader: LeaderPresence,
 }
 
@@ -57,7 +59,11 @@ pub enum Decision {
 pub(crate) fn decide(situation: &Situation) -> Decision {
     let Situation { fork, leader, .. } = situation;
     let is_newer = |entry: EntryId| entry.term > fork.term || entry.index > fork.index;
-    let has_newer_write = is_newer(situation.last_write);
+    let at_fork = situation.at_fork;
+    let has_diverged = at_fork.term > fork.term || at_fork.index == fork.index && at_fork != *fork;
+    // A write of an earlier term can commit later, in a log that does not lead to the fork.
+    let has_newer_write =
+        is_newer(situation.last_write) || has_diverged && situation.last_write.term < fork.term;
     let may_have_newer_write = has_newer_write || situation.unapplied.is_some_and(is_newer);
     if has_newer_write && leader.has_leader {
         Decision::Reject
@@ -91,6 +97,8 @@ mod tests {
             ((2, 50), Some((2, 51)), false, 9, Wait),
             ((2, 50), Some((2, 51)), false, 11, FollowAndLoseWrites),
             ((2, 51), None, true, 1, Reject),
+            ((1, 50), None, true, 3, Reject),
+            ((1, 49), None, true, 3, Follow),
             ((3, 40), None, true, 60, Reject),
             ((2, 51), None, false, 9, Wait),
             ((2, 51), None, false, 11, FollowAndLoseWrites),
@@ -102,6 +110,7 @@ mod tests {
                 fork: entry((2, 50)),
                 last_write: entry(last_write),
                 unapplied: unapplied.map(entry),
+                at_fork: entry((last_write.0, last_write.1.min(50))),
                 leader,
             };
             assert_eq!(decide(&situation), expected, "{situation:?}");

@@ -41,11 +41,12 @@ impl Replica {
             fork,
             last_write: context.raft.entry_id(last_write).unwrap_or_default(),
             unapplied: (context.raft.entry_id(raft.last)).filter(|it| it.index > context.applied),
+            at_fork: (context.raft.entry_id(fork.index.min(raft.commit))).unwrap_or_default(),
             leader: self.members.leader_presence,
         })
     }
 
-    /// Whether the shard may ever have had a database; `None` unless this node serves as its leader.
+    /// Whether the shard may ever have had a database; `None` unless this node is its leader.
     pub fn has_been_used(&self) -> Option<bool> {
         (self.context.serving).then_some(self.context.last_write > LogIndex::ZERO)
     }

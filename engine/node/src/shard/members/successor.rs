@@ -68,9 +68,10 @@ impl Shard {
             Decision::Wait => return,
             Decision::Reject => {
                 let warning = format!(
-                    "a recovery has formed a second cluster, which lacks writes that node {} has, \
-                     so that node stays in its own: stop the recovered members, and empty their \
-                     directories. To continue with their data instead, do that with the others",
+                    "a recovery has formed a second cluster, which may lack writes that node {} \
+                     has, so that node stays in its own: stop the recovered members, and empty \
+                     their directories. To continue with their data instead, do that with the \
+                     others",
                     identity.node
                 );
                 return self.shards.set_warnings("recovery", vec![warning]);

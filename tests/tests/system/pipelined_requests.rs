@@ -83,6 +83,19 @@ fn the_rest_of_a_failed_transaction_does_not_autocommit() {
 }
 
 #[test]
+fn a_release_that_fails_to_commit_ends_its_transaction() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--transaction-size", "1MiB"]);
+    let mut connection = RawConnection::with_database(&nodes.addresses()[0], "app");
+    let large = "INSERT INTO t VALUES (zeroblob(1500000))";
+    let requests = ["CREATE TABLE t (a)", "SAVEPOINT s", large, "RELEASE s"].map(text);
+    assert_eq!(pipeline(&mut connection, &requests), [0, 0, 0, 13]);
+    // The BEGIN would fail within a transaction.
+    let requests = [INSERT, "BEGIN", "COMMIT"].map(text);
+    assert_eq!(pipeline(&mut connection, &requests), [0; 3]);
+}
+
+#[test]
 fn an_error_that_a_closed_query_has_discarded_is_reported_again() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = Nodes::start(PROGRAM, directory.path(), &[]);

@@ -237,6 +237,15 @@ impl SessionConnection {
         ended
     }
 
+    /// If the commit of a `RELEASE` fails, SQLite rolls back the changes and the savepoints, but
+    /// does not return to autocommit. Later writes would run in a transaction that nobody ends.
+    pub(super) fn finish_failed_release(&self) {
+        if self.in_transaction() && !self.has_write_lock() {
+            // If even this fails, the connection has been invalidated, which ends its transaction.
+            drop(self.run_control(Control::RollBack));
+        }
+    }
+
     /// Begins or ends a read transaction, without the session's bookkeeping.
     pub(super) fn hold_snapshot(&self, begins: bool) -> Result<(), Error> {
         let control = if begins {

@@ -125,7 +125,11 @@ impl SqlSession {
         let (watch, is_costly) = (connection.watch(), statement.is_costly());
         let step =
             || (is_captured.clone()).and_then(|_| step_past_drop_count(connection, statement));
+        let may_commit = is_savepoint && connection.has_write_lock();
         let stepped = watch.first_step(connection.sqlite(), is_costly, takes_snapshots, step);
+        if may_commit && stepped.is_err() {
+            connection.finish_failed_release();
+        }
         self.rebuilds
             .after_step(connection, statement, parent, was_open, stepped.is_ok());
         // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.

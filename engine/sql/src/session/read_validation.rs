@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_replica::Error;
-use ringlite_replica::rows::{PackedRows, Value, ValueRef};
+use ringlite_replica::rows::{Column, PackedRows, Value, ValueRef};
 use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -59,6 +59,8 @@ impl Rows {
 pub(super) struct RecordedRead {
     text: Arc<str>,
     parameters: Vec<Value>,
+    /// Set at its end. A caller may use the values by their names.
+    columns: Option<Arc<[Column]>>,
     rows: Rows,
     /// Whether these are all of its rows.
     is_whole: bool,
@@ -98,7 +100,8 @@ impl RecordedRead {
         }
         let is_same = again.count == self.rows.count
             && again.hash.digest128() == self.rows.hash.digest128()
-            && (!self.is_whole || statement.step()? == Step::Done);
+            && (!self.is_whole || statement.step()? == Step::Done)
+            && self.columns == Some(statement.columns());
         Ok(is_same)
     }
 }
@@ -191,6 +194,7 @@ impl ReadValidation {
         Some(RecordedRead {
             text,
             parameters: parameters.to_vec(),
+            columns: None,
             rows: Rows::default(),
             is_whole: false,
         })
@@ -198,7 +202,8 @@ impl ReadValidation {
 
     /// Stores the record of a query that has ended or was abandoned.
     pub(super) fn end_read(&mut self, read: Option<RecordedRead>, statement: &Statement) {
-        if let Some(read) = read {
+        if let Some(mut read) = read {
+            read.columns = Some(statement.columns());
             self.reads.add(read, statement.take_steps());
         }
     }

@@ -68,6 +68,16 @@ fn a_transaction_can_write_after_changes_to_rows_that_it_has_not_read() {
 }
 
 #[test]
+fn the_same_values_under_other_names_conflict() {
+    let (_directory, mut sql) = sessions();
+    begin(&mut sql, "SELECT * FROM u");
+    write_as(&mut sql, OTHER, "ALTER TABLE u RENAME a TO b");
+    assert!(conflicts(
+        &ran(&mut sql, Work::Execute(text(INSERT))).outcome
+    ));
+}
+
+#[test]
 fn a_failed_read_prevents_validation() {
     let (_directory, mut sql) = sessions();
     let fails_late = "SELECT json(iif(a = 2, '{', a)) FROM u";

@@ -114,6 +114,28 @@ impl Problem {
         }
     }
 
+    /// The error of a script that may have committed a part, which a retry would repeat.
+    pub(super) fn after_commit(self) -> Self {
+        let retryable = [
+            "NOT_LEADER",
+            "STREAM_EXPIRED",
+            "SQLITE_BUSY",
+            "SQLITE_ABORT",
+        ];
+        if !retryable.contains(&&*self.code) {
+            return self;
+        }
+        let message = format!(
+            "part of the script may have been committed, so check the data before you run it \
+             again; a later statement failed with {}",
+            self.code
+        );
+        Self {
+            message: message.into(),
+            ..Error::OutcomeUnknown.into()
+        }
+    }
+
     /// The response to a request that has failed as a whole.
     pub(super) fn response(&self) -> Response {
         let body = json!({"message": self.message, "error": self.message, "code": self.code});

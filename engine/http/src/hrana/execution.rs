@@ -17,7 +17,7 @@ use super::errors::Problem;
 use super::look_ahead::Rest;
 use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
 use super::request::{Condition, Request, Sql, Statement, Step};
-use super::script::next_part;
+use super::script::{is_unsafe_to_repeat, next_part};
 use super::streams::{Abort, Stream};
 use crate::Http;
 use crate::pacer::Pacer;
@@ -282,8 +282,9 @@ impl<'a> Execution<'a> {
     /// Runs a script until a statement fails.
     async fn sequence(&mut self, script: &Arc<str>, later: &[Request]) -> Attempted<Answer> {
         let (mut from, is_last_request) = (0, self.is_last);
+        let mut has_committed = false;
         while let Some((first, end)) = next_part(script, from).await {
-            let rest = &script[from..];
+            let (start, rest, was_open) = (from, &script[from..], !self.is_autocommit());
             let mut chain = match first {
                 Ok(first) => self.new_chain(first),
                 Err(problem) => {
@@ -302,8 +303,13 @@ impl<'a> Execution<'a> {
             self.is_last = is_last_request && from == script.len();
             if let Some(Err(problem)) = self.run(chain).await?.pop() {
                 self.note_text_not_run(rest);
-                return Ok(Answer::Failed(problem));
+                return Ok(Answer::Failed(match has_committed {
+                    true => problem.after_commit(),
+                    false => problem,
+                }));
             }
+            has_committed |=
+                self.is_autocommit() && is_unsafe_to_repeat(&script[start..from], was_open);
             self.pacer.yield_if_due().await;
         }
         Ok(Answer::Done("sequence"))

@@ -6,7 +6,10 @@
 use std::sync::Arc;
 
 use ringlite_runtime::executor;
-use ringlite_syntax::statement_text::{controls_transaction, statement_starts};
+use ringlite_syntax::statement_text::{
+    controls_transaction, first_keyword, may_commit, statement_starts,
+};
+use ringlite_syntax::tokens::is_one_of;
 
 use super::errors::Problem;
 use super::prepared::{LONG_SQL_BYTES, Prepared};
@@ -17,6 +20,12 @@ enum Part {
     Control(Arc<str>),
     /// Consecutive statements that do not.
     Other(Arc<str>),
+}
+
+/// Whether statements that have run may have committed something other than a PRAGMA.
+pub(super) fn is_unsafe_to_repeat(sql: &str, was_in_transaction: bool) -> bool {
+    may_commit(sql, was_in_transaction)
+        && !statement_starts(sql).all(|it| is_one_of(first_keyword(it), &["PRAGMA"]))
 }
 
 /// The first part from the offset `from`, and the offset of its end.

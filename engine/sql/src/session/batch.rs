@@ -236,23 +236,34 @@ impl SqlSession {
         match (batch.is_transaction, self.in_transaction()) {
             (_, true) if batch.keeps_transaction => Ok(()),
             (true, true) => self.control("COMMIT"),
-            (false, true) => {
-                // Otherwise the session's next request would run in this transaction.
-                self.abort()?;
-                let mut answers = batch.progress.answers.iter();
-                if let Some(error) = answers.find_map(|(answer, _)| match answer {
-                    StatementResult::Failed(error) => Some(error.clone()),
-                    _ => None,
-                }) {
-                    // This error is why the batch did not reach its COMMIT.
-                    return Err(error.into());
-                }
-                let what = "a transaction must end in the request that begins it, and was rolled \
-                            back: send all of it in one request, or use `transaction`";
-                Err(Error::misuse(ffi::SQLITE_ERROR, what).into())
-            }
+            (false, true) => self.roll_back_unfinished(batch),
             (_, false) => Ok(()),
         }
+    }
+
+    /// Ends a transaction that a batch has left open, in which the next request would run.
+    fn roll_back_unfinished(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        self.abort()?;
+        let what = "a transaction must end in the request that begins it, and was rolled back: \
+                    send all of it in one request, or use `transaction`";
+        let unfinished = Error::misuse(ffi::SQLITE_ERROR, what);
+        let error_of = |(answer, _): &(StatementResult, _)| match answer {
+            StatementResult::Failed(error) => Some(error.clone()),
+            _ => None,
+        };
+        let progress = &mut batch.progress;
+        let is_whole = (progress.transaction_start.as_ref()).is_none_or(|it| it.answer_count == 0);
+        if is_whole {
+            // The first error is why the batch did not reach its COMMIT.
+            let first = progress.answers.iter().find_map(error_of);
+            return Err(first.unwrap_or(unfinished).into());
+        }
+        // The statements before the transaction have committed, and keep their results.
+        self.was_outside = true;
+        if let Some(last) = (progress.answers.last_mut()).filter(|last| error_of(last).is_none()) {
+            last.0 = StatementResult::Failed(unfinished);
+        }
+        Ok(())
     }
 
     /// Updates the marks from the settings that no statement has followed.

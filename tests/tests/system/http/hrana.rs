@@ -295,6 +295,24 @@ fn a_script_follows_the_transaction_rules_of_single_statements() {
 }
 
 #[test]
+fn a_script_that_has_committed_a_part_is_not_told_to_retry() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--busy-timeout", "50ms"]);
+    let (address, null) = (&nodes.addresses()[0], Value::Null);
+    run(address, &null, &["CREATE TABLE t (a)"]);
+    run(address, &null, &["BEGIN IMMEDIATE"]);
+    let blocked = "BEGIN IMMEDIATE; INSERT INTO t VALUES (1); COMMIT";
+    for (before, code) in [
+        ("SELECT 1", "SQLITE_BUSY"),
+        ("PRAGMA foreign_keys = ON", "SQLITE_BUSY"),
+        ("BEGIN; COMMIT", "OUTCOME_UNKNOWN"),
+    ] {
+        let script = json!({"type": "sequence", "sql": format!("{before}; {blocked}")});
+        assert_eq!(codes(&post(address, &null, &[script])), json!([code]));
+    }
+}
+
+#[test]
 fn a_rollback_succeeds_after_the_idle_timeout() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let options = ["--idle-transaction-timeout", "50ms"];

@@ -14,6 +14,11 @@ fuzz_target!(|bytes: &[u8]| {
         drop(ringlite_syntax::temporary_tables::Change::of(statement));
         ringlite_syntax::temporary_tables::table_names(statement).for_each(drop);
         drop(ringlite_syntax::temporary_tables::written_table(statement));
+        drop(ringlite_syntax::temporary_tables::alias_of(
+            "ATTACH", statement,
+        ));
+        ringlite_syntax::temporary_tables::creates_table_if_missing(statement);
+        ringlite_syntax::temporary_tables::may_drop_from("a", statement);
     }
     let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));

@@ -86,6 +86,31 @@ fn is_in_temp(tokens: &[&str]) -> Option<bool> {
     }
 }
 
+/// Whether the first statement is a `CREATE TABLE IF NOT EXISTS`, which keeps existing rows.
+pub fn creates_table_if_missing(statement: &str) -> bool {
+    let head = Vec::from_iter(tokens(statement).take(4));
+    head.first().is_some_and(|verb| is(verb, "CREATE"))
+        && (head.windows(2)).any(|pair| is(pair[0], "TABLE") && is(pair[1], "IF"))
+}
+
+/// The alias in an `ATTACH` or `DETACH`, depending on `verb`.
+pub fn alias_of(verb: &str, statement: &str) -> Option<String> {
+    let mut tokens = tokens(statement).take_while(|token| *token != ";");
+    tokens.next().filter(|first| is(first, verb))?;
+    tokens.last().map(name_of)
+}
+
+/// Whether the first statement is a `DROP ... IF EXISTS` whose object may be in this schema. It
+/// succeeds even if the schema does not exist.
+pub fn may_drop_from(schema: &str, statement: &str) -> bool {
+    let head = Vec::from_iter(tokens(statement).take(6));
+    match head[..] {
+        [verb, _, condition, ..] if !is(verb, "DROP") || !is(condition, "IF") => false,
+        [_, _, _, _, named, "."] => name_of(named) == schema,
+        _ => head.len() > 4,
+    }
+}
+
 /// The tokens of the first statement that stand where a table without a schema can.
 pub fn table_names(statement: &str) -> impl Iterator<Item = String> {
     const BEFORE_TABLE: &[&str] = &[

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use ringlite_api::StatementText;
+use ringlite_client::ClientError;
 use ringlite_replica::rows::Value;
 use ringlite_syntax::tokens::tokens;
 
 use super::command::CommandError;
-use super::session::Session;
+use super::session::{Session, StatementError};
 use crate::results::literal;
 
 /// Each value, by its name with the prefix.
@@ -62,11 +63,18 @@ fn is_name(name: &str) -> bool {
 }
 
 /// As in sqlite3, a value is an expression, and a text if it is none.
-fn evaluated(session: &mut Session, value: &str) -> Result<Value, CommandError> {
-    let found = match session.rows(&format!("SELECT ({value})")) {
+pub(super) fn evaluated(session: &mut Session, value: &str) -> Result<Value, CommandError> {
+    let query = format!("SELECT ({value})");
+    let found = match session.rows(&query) {
         Ok(answer) => answer.rows.concat().pop(),
-        Err(error) if error.is_of_statement() => None,
+        Err(error @ StatementError::Failed(ClientError::Failure { .. }))
+            if error.is_of_statement() =>
+        {
+            None
+        }
         Err(error) => return Err(error.into()),
     };
+    // Only afterwards, because the query may have replaced the connection.
+    session.declare_writes(&query)?;
     Ok(found.unwrap_or_else(|| Value::Text(value.to_owned())))
 }

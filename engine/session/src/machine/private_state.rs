@@ -10,7 +10,9 @@ use ringlite_replica::Error;
 use ringlite_syntax::statement_text::{
     calls_function, first_keyword, inserts_rows, statement_texts,
 };
-use ringlite_syntax::temporary_tables::{Change, Object, table_names, written_table};
+use ringlite_syntax::temporary_tables::{
+    Change, Object, alias_of, creates_table_if_missing, may_drop_from, table_names, written_table,
+};
 use ringlite_syntax::tokens::is_one_of;
 use rusqlite::ffi;
 
@@ -26,6 +28,8 @@ pub(super) enum Part {
     /// The value of this function.
     Count(&'static str),
     Temporary(Object),
+    /// The attached database with this alias. Most statements that need it fail by themselves.
+    Attached(String),
 }
 
 impl Part {
@@ -50,6 +54,10 @@ impl Part {
             }) => (
                 ffi::SQLITE_ABORT,
                 format!("the temporary trigger {name} {lost}: create it again"),
+            ),
+            Self::Attached(alias) => (
+                ffi::SQLITE_ERROR,
+                format!("the attached database {alias} {lost}: attach it again"),
             ),
         };
         Error::misuse(code, what)
@@ -85,7 +93,8 @@ impl<'a> Statement<'a> {
                 calls_function(self.sql, &[name])
                     && !is_one_of(first_keyword(self.sql), &["CREATE"])
             }
-            Part::Temporary(_) if self.sets(part) => false,
+            Part::Attached(alias) => may_drop_from(alias, self.sql),
+            Part::Temporary(_) if self.sets(part) => creates_table_if_missing(self.sql),
             Part::Temporary(Object {
                 table,
                 trigger: None,
@@ -98,6 +107,7 @@ impl<'a> Statement<'a> {
         match part {
             Part::Count(ROWID) => inserts_rows(self.sql),
             Part::Count(_) => self.written.is_some(),
+            Part::Attached(alias) => alias_of("ATTACH", self.sql).as_ref() == Some(alias),
             Part::Temporary(object) => {
                 matches!(&self.change, Some(Change::Create(created)) if created == object)
             }
@@ -179,7 +189,7 @@ impl PrivateState {
                 None if is_one_of(first_keyword(statement), &["ROLLBACK"]) => {
                     self.end_transaction(session, false);
                 }
-                None => {}
+                None => self.note_attachment(session, statement),
             }
         }
     }
@@ -216,6 +226,14 @@ impl PrivateState {
     /// The caller has seen the loss of this part, or is about to set it again.
     pub(super) fn forget(&mut self, part: &Part) {
         self.0.retain(|held| held.part != *part);
+    }
+
+    fn note_attachment(&mut self, session: Destination, statement: &str) {
+        if let Some(alias) = alias_of("ATTACH", statement) {
+            self.set(Part::Attached(alias), session, false);
+        } else if let Some(alias) = alias_of("DETACH", statement) {
+            self.forget(&Part::Attached(alias));
+        }
     }
 
     fn create(&mut self, object: Object, session: Destination, is_undoable: bool) {
@@ -262,6 +280,7 @@ mod tests {
     fn only_a_statement_that_needs_lost_state_fails() {
         let before = "CREATE TEMP TABLE t (a); INSERT INTO t VALUES (1); DROP INDEX IF EXISTS t; \
                       CREATE TEMP TABLE gone (a); DROP TABLE gone; \
+                      ATTACH 'b' AS aux; ATTACH 'c' AS detached; DETACH DATABASE detached; \
                       CREATE TEMP TABLE z (a); ALTER TABLE z RENAME TO renamed; \
                       CREATE TEMP TRIGGER audit AFTER DELETE ON watched BEGIN SELECT 1; END";
         let mut state = PrivateState::default();
@@ -271,6 +290,11 @@ mod tests {
         for (sql, fails) in [
             ("SELECT 1; INSERT INTO \"T\" VALUES (1)", true),
             ("DROP TABLE IF EXISTS t", true),
+            ("CREATE TEMP TABLE IF NOT EXISTS t (a)", true),
+            ("DROP TABLE IF EXISTS Aux.u", true),
+            ("DROP INDEX IF EXISTS anywhere", true),
+            ("DROP TABLE IF EXISTS detached.u", false),
+            ("ATTACH 'b' AS aux; DROP TABLE IF EXISTS aux.u", false),
             ("SELECT * FROM renamed", true),
             ("CREATE TEMP TABLE u AS SELECT * FROM t", true),
             ("DELETE FROM main.watched", true),

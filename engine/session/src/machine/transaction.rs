@@ -63,7 +63,7 @@ pub(super) struct Traits {
     pub(super) only_ends: bool,
     /// Whether it may commit a transaction that an earlier call has begun.
     pub(super) commits: bool,
-    /// Whether it may create, rename or drop a table, or undo that.
+    /// Whether it may create, rename or drop a table, undo that, or change the attached databases.
     pub(super) may_change_schema: bool,
     pub(super) is_script: bool,
     pub(super) is_query: bool,
@@ -89,7 +89,10 @@ impl Traits {
             only_ends: ends && !is_script,
             commits: controls && commits_open_transaction(sql),
             may_change_schema: is_script
-                || is_one_of(first_keyword(sql), &["CREATE", "ALTER", "DROP", "ROLLBACK"]),
+                || is_one_of(
+                    first_keyword(sql),
+                    &["CREATE", "ALTER", "DROP", "ROLLBACK", "ATTACH", "DETACH"],
+                ),
             is_script,
             is_query,
             is_read: is_query && is_single_read(sql),

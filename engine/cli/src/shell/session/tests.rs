@@ -194,6 +194,17 @@ fn a_question_is_asked_again_when_the_session_is_lost() {
 }
 
 #[test]
+fn a_parameter_does_not_get_the_rowid_of_another_connection() {
+    use crate::shell::parameters::evaluated;
+
+    let (mut session, _server) = session(&[Step::Rows, Step::Rows, Step::Closes, Step::Rows]);
+    session.execute("INSERT INTO t VALUES (1)").unwrap();
+    evaluated(&mut session, "last_insert_rowid()").unwrap();
+    let error = evaluated(&mut session, "last_insert_rowid()").unwrap_err();
+    assert!(error.to_string().contains("was lost"), "{error}");
+}
+
+#[test]
 fn a_read_is_run_again_and_a_write_is_in_doubt() {
     for step in [Step::Closes, Step::LeadershipLost] {
         let (result, seen) = run(&[step, Step::Rows], &[SELECT]);

@@ -24,6 +24,7 @@ class Blob:
     def __init__(
         self, connection: "Connection", name: str, table: str, column: str, row: int, readonly: bool
     ) -> None:
+        connection._turn()
         self._connection = connection
         self._table = f"{quoted(name)}.{quoted(table)}"
         self._column = quoted(column)
@@ -33,6 +34,7 @@ class Blob:
         self._is_readonly = readonly
         self._is_closed = False
         self._offset = 0
+        self._rollbacks = self._count_rollbacks()
         found = connection._query(
             f"SELECT typeof({value}), octet_length({value}), hex('a') FROM {self._table} "
             "WHERE _rowid_ = ?",
@@ -47,6 +49,9 @@ class Blob:
             raise NotSupportedError("blobopen needs a UTF-8 database: use SELECT and UPDATE")
         self._size: int = size
         self._where = f"WHERE _rowid_ = ? AND octet_length({value}) = {size}"
+
+    def _count_rollbacks(self) -> int:
+        return self._connection._rollbacks + self._connection._session.losses()
 
     def _check(self) -> None:
         if self._is_closed:
@@ -66,6 +71,9 @@ class Blob:
     def _write(self, start: int, data: Buffer) -> None:
         if self._is_readonly:
             raise OperationalError("the blob is readonly: open it without that argument")
+        if self._rollbacks != self._count_rollbacks():
+            # Its row may be gone, and another one may have got the rowid.
+            raise OperationalError("a rollback has expired the blob: open it again")
         if data:
             old = f"CAST({self._value} AS BLOB)"
             new = f"CAST(substr({old}, 1, ?) || ? || substr({old}, ?) AS {self._type})"

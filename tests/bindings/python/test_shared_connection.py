@@ -64,3 +64,16 @@ def test_a_call_that_waits_behind_a_failed_begin_fails(
         holder.rollback()
     assert isinstance(waiting.exception(), ringlite.RetryableError)
     assert ids(db) == []
+
+
+def test_a_blob_does_not_write_to_the_row_that_has_replaced_its_own(connect: Connect) -> None:
+    db = connect()
+    db.execute("CREATE TABLE t (data BLOB)")
+    db.execute("INSERT INTO t VALUES (zeroblob(2))")
+    blob = db.blobopen("t", "data", 1)
+    db.rollback()
+    with db:
+        db.execute("INSERT INTO t VALUES (x'0102')")
+    with pytest.raises(ringlite.OperationalError, match="expired"):
+        blob.write(b"a")
+    assert db.execute("SELECT data FROM t").fetchall() == [(b"\1\2",)]

@@ -78,7 +78,7 @@ impl Shard {
             }
             Decision::Follow => "",
             Decision::FollowAndLoseWrites => {
-                ". That cluster may lack this member's newest writes, which remain only in that data"
+                ". That cluster may lack this member's newest writes, which are only in that data"
             }
         };
         let claim = Claim {

@@ -35,6 +35,13 @@ pub struct BatchPosition {
     answer_bytes: usize,
 }
 
+impl BatchPosition {
+    /// Whether it is behind the first statement of its text.
+    pub fn is_within_text(&self) -> bool {
+        self.from > 0
+    }
+}
+
 impl BatchProgress {
     /// The position before the next statement.
     pub fn position(&self, counts: SessionCounts) -> BatchPosition {

@@ -717,8 +717,11 @@ fn callers_who_are_malformed_or_slow_hurt_nobody() {
 fn an_unfinished_transaction_does_not_hide_the_commits_before_it() {
     let (_directory, _nodes, address) = one_node();
     let request = json!(["CREATE TABLE t (a)", "BEGIN", "INSERT INTO t VALUES (1)"]);
-    let results = results(&address, "/db/execute", &request);
-    let failed = [0, 1, 2].map(|at| results[at]["error"].is_string());
-    assert_eq!(failed, [false, false, true], "{results}");
-    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[0]]));
+    let answers = results(&address, "/db/execute", &request);
+    let failed = [0, 1, 2].map(|at| answers[at]["error"].is_string());
+    assert_eq!(failed, [false, true, true], "{answers}");
+    let request = json!(["INSERT INTO t VALUES (2); BEGIN"]);
+    let answers = results(&address, "/db/execute", &request);
+    assert!(answers.to_string().contains("were committed"), "{answers}");
+    assert_eq!(values(&address, "SELECT a FROM t"), json!([[2]]));
 }

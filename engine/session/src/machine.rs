@@ -411,7 +411,8 @@ impl ClientMachine {
     ) {
         let (state, traits) = (&mut self.private_state, call.traits);
         let has_run = reply.is_some_and(|reply| !matches!(reply, Reply::NotCommitted));
-        let is_undoable = call.member.is_some() && !call.may_commit;
+        let is_undoable = call.member.is_some()
+            && (!call.may_commit || matches!(reply, Some(Reply::NotCommitted)));
         match transaction {
             Some(TransactionState::None) if is_undoable => state.discard_new(),
             // The end of the previous transaction may have gone unreported.
@@ -538,6 +539,9 @@ impl ClientMachine {
     fn lose(&mut self, call: &Call, error: &Error) {
         self.lose_transaction();
         self.is_outcome_unknown = matches!(error, Error::OutcomeUnknown);
+        if !self.is_outcome_unknown {
+            self.private_state.discard_new();
+        }
         if !mutation!(UnsentCallOutlivesTransaction) {
             self.order.cancel_rest_of_transaction(
                 call.number,

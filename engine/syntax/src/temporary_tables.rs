@@ -100,15 +100,12 @@ pub fn alias_of(verb: &str, statement: &str) -> Option<String> {
     tokens.last().map(name_of)
 }
 
-/// Whether the first statement is a `DROP ... IF EXISTS` whose object may be in this schema. It
-/// succeeds even if the schema does not exist.
+/// Whether the first statement is a `DROP ... IF EXISTS` that names this schema. It succeeds even
+/// if the schema does not exist.
 pub fn may_drop_from(schema: &str, statement: &str) -> bool {
     let head = Vec::from_iter(tokens(statement).take(6));
-    match head[..] {
-        [verb, _, condition, ..] if !is(verb, "DROP") || !is(condition, "IF") => false,
-        [_, _, _, _, named, "."] => name_of(named) == schema,
-        _ => head.len() > 4,
-    }
+    matches!(head[..], [verb, _, condition, _, named, "."]
+        if is(verb, "DROP") && is(condition, "IF") && name_of(named) == schema)
 }
 
 /// The tokens of the first statement that stand where a table without a schema can.

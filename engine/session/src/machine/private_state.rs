@@ -292,7 +292,7 @@ mod tests {
             ("DROP TABLE IF EXISTS t", true),
             ("CREATE TEMP TABLE IF NOT EXISTS t (a)", true),
             ("DROP TABLE IF EXISTS Aux.u", true),
-            ("DROP INDEX IF EXISTS anywhere", true),
+            ("DROP INDEX IF EXISTS anywhere", false),
             ("DROP TABLE IF EXISTS detached.u", false),
             ("ATTACH 'b' AS aux; DROP TABLE IF EXISTS aux.u", false),
             ("SELECT * FROM renamed", true),

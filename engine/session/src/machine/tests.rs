@@ -142,6 +142,23 @@ fn an_older_leader_gets_one_call_at_a_time_and_a_check_after_a_dropped_one() {
 }
 
 #[test]
+fn the_retry_of_a_lost_transaction_creates_its_temporary_table_again() {
+    let create = "CREATE TEMP TABLE IF NOT EXISTS s (a)";
+    for last in [INSERT, "COMMIT"] {
+        let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+        client.run(create, Ok(Reply::Done), Open).unwrap();
+        let (mut call, _) = client.start(last);
+        client.lose_link(&mut call);
+        if last == "COMMIT" {
+            client.send(&mut call);
+            client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
+        }
+        client.result(&mut call).unwrap_err();
+        client.start(create);
+    }
+}
+
+#[test]
 fn a_rejected_check_is_not_passed() {
     let mut client = Client::in_transaction(AfterLoss::Autocommit, false);
     let (mut dropped, _) = client.start(INSERT);

@@ -189,12 +189,14 @@ impl Transport for OverSocket {
     }
 
     async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
-        self.open(settings)?;
-        // A signal has come while the connection broke, or while it waited for a leader.
-        match is_cancelled() {
+        let check_signals = || match is_cancelled() {
             true => Err(Failure::OpenFailed(Error::interrupted())),
             false => Ok(()),
-        }
+        };
+        // A signal may have come while the connection broke, and may come during the wait.
+        check_signals()?;
+        self.open(settings)?;
+        check_signals()
     }
 
     async fn send(&mut self, request: Outgoing<'_>) -> Delivery {

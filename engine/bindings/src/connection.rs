@@ -43,6 +43,7 @@ pub struct Connection {
     /// Whether the transaction ends within the current call, so that no other thread is in it.
     is_private: bool,
     has_attached: bool,
+    rollback_count: u64,
     read_level: ReadLevel,
 }
 
@@ -115,6 +116,7 @@ impl Connection {
             losses: Losses::default(),
             is_private: false,
             has_attached: false,
+            rollback_count: 0,
             read_level: ReadLevel::Linearizable,
         }
     }
@@ -195,6 +197,11 @@ impl Connection {
     /// Declares that the caller ends its next transaction before it lets another thread in.
     pub fn make_transaction_private(&mut self) {
         self.is_private = true;
+    }
+
+    /// How often it has rolled back, also to a savepoint or after an error.
+    pub fn rollback_count(&self) -> u64 {
+        self.rollback_count
     }
 
     /// Whether it has ever run an `ATTACH`.
@@ -402,6 +409,11 @@ impl Connection {
                 self.losses.add_one();
             }
         }
+        let has_rolled_back = match result {
+            Ok(_) => text.kind() == StatementKind::Rollback || starts_with(&["ROLLBACK"]),
+            Err(_) => was_open && !self.in_transaction(),
+        };
+        self.rollback_count += u64::from(has_rolled_back);
         self.has_attached |= starts_with(&["ATTACH"]);
         result
     }

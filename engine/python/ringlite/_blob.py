@@ -24,7 +24,6 @@ class Blob:
     def __init__(
         self, connection: "Connection", name: str, table: str, column: str, row: int, readonly: bool
     ) -> None:
-        connection._turn()
         self._connection = connection
         self._table = f"{quoted(name)}.{quoted(table)}"
         self._column = quoted(column)
@@ -51,7 +50,8 @@ class Blob:
         self._where = f"WHERE _rowid_ = ? AND octet_length({value}) = {size}"
 
     def _count_rollbacks(self) -> int:
-        return self._connection._rollbacks + self._connection._session.losses()
+        with self._connection._turn():
+            return self._connection._session.rollback_count()
 
     def _check(self) -> None:
         if self._is_closed:

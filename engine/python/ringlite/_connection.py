@@ -56,7 +56,6 @@ class Connection:
         "_lock",
         "_node",
         "_on_close",
-        "_rollbacks",
         "_session",
         "_stream",
         "_text_factory",
@@ -111,8 +110,6 @@ class Connection:
         self._has_only_read = False
         self.text_factory = str
         self._session = opened.session
-        # How many transactions rollback() has ended.
-        self._rollbacks = 0
         self._stream: weakref.ref[Stream] | None = None
         self._trace: Trace | None = None
         self._is_embedded = not opened.is_remote
@@ -346,10 +343,8 @@ class Connection:
     def rollback(self) -> None:
         """Rolls back the transaction, if there is one."""
         with self._turn():
-            if self._session.in_transaction():
-                self._rollbacks += 1
-                if self._trace:
-                    self._trace.report("ROLLBACK")
+            if self._trace and self._session.in_transaction():
+                self._trace.report("ROLLBACK")
             self._idle_session().rollback()
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:

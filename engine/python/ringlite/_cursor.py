@@ -186,6 +186,8 @@ class Cursor:
                 with connection:
                     session.make_transaction_private()
                     connection.begin()
+                    if type(parameters) not in (list, tuple):
+                        parameters = _in_one_transaction(session, parameters)
                     changes = session.execute_many(statement, parameters, autocommit)
             else:
                 changes = session.execute_many(statement, parameters, autocommit)
@@ -264,3 +266,25 @@ def _describe(columns: Iterable[str], rows: list[tuple[Any, ...]]) -> tuple[Colu
         codes = (TYPE_CODES[type(row[place])] for row in rows if row[place] is not None)
         described.append((name, next(codes, None), None, None, None, None, None))
     return tuple(described) or None
+
+
+def _in_one_transaction(
+    session: _native.Session, items: Iterable[Parameters]
+) -> Iterator[Parameters]:
+    """Yields the items of an iterable that may end the transaction of its executemany."""
+    rollbacks = session.rollback_count()
+
+    def begin_again() -> None:
+        if session.rollback_count() != rollbacks:
+            raise ProgrammingError(
+                "the iterable has rolled back the transaction of its executemany: use another "
+                "connection in it"
+            )
+        session.begin()
+
+    for item in items:
+        if not session.in_transaction():
+            begin_again()
+        yield item
+    if not session.in_transaction():
+        begin_again()

@@ -292,6 +292,11 @@ impl Session {
         is_aborted.map_err(|error| to_exception(py, error))
     }
 
+    fn rollback_count(&self, py: Python<'_>) -> PyResult<u64> {
+        let count = self.with(|connection| Ok(connection.rollback_count()));
+        count.map_err(|error| to_exception(py, error))
+    }
+
     fn has_attached(&self, py: Python<'_>) -> PyResult<bool> {
         let has_attached = self.with(|connection| Ok(connection.has_attached()));
         has_attached.map_err(|error| to_exception(py, error))

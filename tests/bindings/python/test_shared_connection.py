@@ -1,6 +1,7 @@
 """Threads that share a connection and its transaction."""
 
 import time
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
@@ -66,14 +67,35 @@ def test_a_call_that_waits_behind_a_failed_begin_fails(
     assert ids(db) == []
 
 
-def test_a_blob_does_not_write_to_the_row_that_has_replaced_its_own(connect: Connect) -> None:
+@pytest.mark.parametrize("sql", [None, "ROLLBACK", "ROLLBACK TO s"])
+def test_a_blob_does_not_write_to_the_row_that_has_replaced_its_own(
+    connect: Connect, sql: str | None
+) -> None:
     db = connect()
     db.execute("CREATE TABLE t (data BLOB)")
+    db.execute("SAVEPOINT s")
     db.execute("INSERT INTO t VALUES (zeroblob(2))")
     blob = db.blobopen("t", "data", 1)
-    db.rollback()
+    db.execute(sql) if sql else db.rollback()
     with db:
         db.execute("INSERT INTO t VALUES (x'0102')")
     with pytest.raises(ringlite.OperationalError, match="expired"):
         blob.write(b"a")
     assert db.execute("SELECT data FROM t").fetchall() == [(b"\1\2",)]
+
+
+@pytest.mark.parametrize(("end", "kept"), [("commit", [1]), ("rollback", [])])
+def test_an_iterable_that_ends_its_transaction_does_not_make_the_rest_autocommit(
+    connect: Connect, end: str, kept: list[int]
+) -> None:
+    db = connect(autocommit=True)
+    db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY)")
+
+    def rows() -> Iterator[tuple[int]]:
+        yield (1,)
+        getattr(db, end)()
+        yield from [(2,), (2,)]
+
+    with pytest.raises(ringlite.DatabaseError):
+        db.executemany("INSERT INTO t VALUES (?)", rows())
+    assert ids(db) == kept

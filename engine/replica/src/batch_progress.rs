@@ -1,5 +1,8 @@
 //! How far a batch of statements has run.
 
+use rusqlite::ffi;
+
+use crate::Error;
 use crate::request::{Executed, Nanoseconds, SessionCounts, StatementResult};
 
 /// The progress of a batch that waits for the write lock.
@@ -35,14 +38,42 @@ pub struct BatchPosition {
     answer_bytes: usize,
 }
 
-impl BatchPosition {
-    /// Whether it is behind the first statement of its text.
-    pub fn is_within_text(&self) -> bool {
-        self.from > 0
-    }
-}
+/// The errors of a transaction that a batch has left open.
+const UNFINISHED: &str = "a transaction must end in the request that begins it, and was rolled \
+                          back: send all of it in one request, or use `transaction`";
+const PARTLY_UNFINISHED: &str = "the statements before the last BEGIN were committed, but its \
+                                 transaction has not ended in this request, and was rolled back";
 
 impl BatchProgress {
+    /// Fails the statements of a transaction that the batch has left open. Those before it have
+    /// committed, and keep their results. Returns the bytes of the new errors.
+    ///
+    /// # Errors
+    /// No statement precedes the transaction, so the batch fails as a whole.
+    pub fn fail_unfinished_transaction(&mut self) -> Result<usize, Error> {
+        let start = self.transaction_start.as_deref();
+        let Some(start) = start.filter(|it| it.answer_count > 0 || it.from > 0) else {
+            // The first error is why the batch did not reach its COMMIT.
+            let first = self.answers.iter().find_map(|(answer, _)| match answer {
+                StatementResult::Failed(error) => Some(error.clone()),
+                _ => None,
+            });
+            return Err(first.unwrap_or_else(|| Error::misuse(ffi::SQLITE_ERROR, UNFINISHED)));
+        };
+        let mut bytes = 0;
+        let answers = self.answers.iter_mut().skip(start.answer_count);
+        for (number, (answer, _)) in answers.enumerate() {
+            let what = match answer {
+                StatementResult::Failed(_) => continue,
+                _ if number == 0 && start.from > 0 => PARTLY_UNFINISHED,
+                _ => UNFINISHED,
+            };
+            *answer = StatementResult::Failed(Error::misuse(ffi::SQLITE_ERROR, what));
+            bytes += what.len();
+        }
+        Ok(bytes)
+    }
+
     /// The position before the next statement.
     pub fn position(&self, counts: SessionCounts) -> BatchPosition {
         BatchPosition {

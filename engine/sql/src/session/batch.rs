@@ -27,12 +27,6 @@ const ROWS_BYTES_MAX: usize = 64 << 20;
 /// Memory for rows is reserved in steps of this size.
 const RESERVE_BYTES: usize = 4 << 10;
 
-/// The errors of a transaction that a batch has left open.
-const UNFINISHED: &str = "a transaction must end in the request that begins it, and was rolled \
-                          back: send all of it in one request, or use `transaction`";
-const PARTLY_UNFINISHED: &str = "the statements before the last BEGIN were committed, but its \
-                                 transaction has not ended in this request, and was rolled back";
-
 /// After a failure that has left no transaction, fails the statements for which the caller expects
 /// one, up to its end. They would autocommit. `was_open`: there was one before the failed text.
 fn reject_rest_of_transaction(batch: &mut Batch, was_open: bool) {
@@ -250,31 +244,10 @@ impl SqlSession {
     /// Ends a transaction that a batch has left open, in which the next request would run.
     fn roll_back_unfinished(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         self.abort()?;
-        let start = batch.progress.transaction_start.as_deref().copied();
-        let Some(start) = start.filter(|it| it.answer_count > 0 || it.is_within_text()) else {
-            let mut answers = batch.progress.answers.iter();
-            // The first error is why the batch did not reach its COMMIT.
-            let first = answers.find_map(|(answer, _)| match answer {
-                StatementResult::Failed(error) => Some(error.clone()),
-                _ => None,
-            });
-            let unfinished = || Error::misuse(ffi::SQLITE_ERROR, UNFINISHED);
-            return Err(first.unwrap_or_else(unfinished).into());
-        };
-        // The statements before the transaction have committed, and keep their results.
+        let bytes = batch.progress.fail_unfinished_transaction()?;
         self.was_outside = true;
-        let bytes = (batch.progress.answers.len() - start.answer_count) * UNFINISHED.len();
         reserve(batch, bytes).map_err(|_| Error::OutcomeUnknown)?;
         batch.progress.answer_bytes += bytes;
-        let answers = batch.progress.answers.iter_mut().skip(start.answer_count);
-        for (number, (answer, _)) in answers.enumerate() {
-            let what = match answer {
-                StatementResult::Failed(_) => continue,
-                _ if number == 0 && start.is_within_text() => PARTLY_UNFINISHED,
-                _ => UNFINISHED,
-            };
-            *answer = StatementResult::Failed(Error::misuse(ffi::SQLITE_ERROR, what));
-        }
         Ok(())
     }
 

@@ -28,7 +28,7 @@ pub(super) enum Part {
     /// The value of this function.
     Count(&'static str),
     Temporary(Object),
-    /// The attached database with this alias. Most statements that need it fail by themselves.
+    /// The attached database with this alias. SQLite rejects most statements that need it.
     Attached(String),
 }
 

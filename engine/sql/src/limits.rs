@@ -1,9 +1,8 @@
 //! Resource limits for statements. `docs/reference/sql.md` lists them.
 
-mod memory_limit;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringlite_runtime::machine::memory_limit;
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 

@@ -2,6 +2,7 @@
 
 mod passwords;
 mod throttle;
+mod verification;
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,7 +1,8 @@
-//! The host machine: requirements, CPU cores, priorities, and disk and network latency.
+//! The host machine: requirements, CPU cores, memory, priorities, and disk and network latency.
 
 pub mod awake;
 pub mod cores;
+pub mod memory_limit;
 pub mod priority;
 pub mod probe;
 pub mod requirements;

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use ring::hmac;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_sql::users::passwords::{PasswordError, check_length, interpretations, verify};
+use ringlite_sql::users::passwords::{PasswordError, check_length};
+
+use super::verification::{interpretations, verify};
 
 /// The length of the thread's queue.
 const CHECKS_MAX: usize = 64;

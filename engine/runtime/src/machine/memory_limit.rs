@@ -13,7 +13,7 @@ const PERCENT_OF_UNMAPPED: u64 = 60;
 ///
 /// A resource limit counts address space, of which the Rust allocator may have reserved most for
 /// itself. SQLite uses the C library's allocator, and has to fit into the remainder.
-pub(super) fn for_sqlite() -> Option<u64> {
+pub fn for_sqlite() -> Option<u64> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let status = read("/proc/self/status");
     let resources = [(Resource::Data, "VmData:"), (Resource::As, "VmSize:")];

@@ -588,6 +588,8 @@ impl Cluster {
                 "{} stands for election, for which only a long step can be the reason",
                 self.nodes[from].id
             ),
+            // A transfer for a priority, whose delay has no bound, is a reason for an election.
+            Message::TimeoutNow { .. } => self.is_steady = false,
             Message::Vote { term, last, .. } => {
                 let disk = &self.nodes[from].disk;
                 self.invariants.candidacies.stands(disk, from, *term, *last);

@@ -248,8 +248,8 @@ impl Cluster {
         self.settle("the operations", |cluster| {
             cluster.clients.iter().all(super::client::Client::is_idle)
         });
-        self.is_steady = false;
-        self.tally.count(Kind::LargeInCalm);
+        let was_steady = std::mem::take(&mut self.is_steady);
+        self.tally.add(Kind::LargeInCalm, u64::from(was_steady));
     }
 
     fn begin_operations(&mut self) {

@@ -28,6 +28,7 @@ use super::authorizer::{self, Call, Denial, Kind, Observed};
 use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
+use super::watch::offload;
 use crate::users::Permissions;
 
 /// The result of one step.
@@ -464,7 +465,7 @@ impl Statement {
     pub(super) fn run_unobserved(&mut self) -> Result<(), Error> {
         // SAFETY: the statement is live.
         let code = unsafe {
-            ffi::sqlite3_step(self.raw);
+            offload::step(&self.connection, self.raw, false);
             // This returns the error of the step.
             ffi::sqlite3_reset(self.raw)
         };
@@ -483,9 +484,10 @@ impl Statement {
     }
 
     fn step_as(&mut self, call: Call) -> Result<Step, Failure> {
+        let rolls_back = self.control == Some(Control::RollBack);
         // SAFETY: the statement is live.
         let (code, observed) = authorizer::observe(&self.connection, call, || unsafe {
-            ffi::sqlite3_step(self.raw)
+            offload::step(&self.connection, self.raw, rolls_back)
         });
         self.note_recompiled(&observed);
         match code {

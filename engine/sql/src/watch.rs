@@ -5,7 +5,7 @@ mod callbacks;
 pub(super) mod cancellation;
 mod companion;
 mod notes;
-mod offload;
+pub(super) mod offload;
 mod slow_query_log;
 mod states;
 pub(super) mod thread_bound;
@@ -134,6 +134,8 @@ pub(super) struct Watch {
     is_trial: AtomicBool,
     /// The interval of the connection's progress handler, in instructions.
     check_steps: AtomicI32,
+    /// The statement whose step is in progress, or null.
+    stepping: AtomicPtr<ffi::sqlite3_stmt>,
     /// Whether the run has left the event loop.
     is_off_loop: AtomicBool,
     /// Whether it has paused in order to continue on the event loop.
@@ -183,6 +185,7 @@ impl Watch {
             is_heavy: AtomicBool::new(false),
             is_trial: AtomicBool::new(false),
             check_steps: AtomicI32::new(0),
+            stepping: AtomicPtr::default(),
             is_off_loop: AtomicBool::new(false),
             needs_event_loop: AtomicBool::new(false),
             has_attached: AtomicBool::new(false),

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once, zip};
 use ringlite::local_cluster::free_addresses;
@@ -198,6 +198,33 @@ fn an_interrupt_ends_what_a_transaction_runs() {
     assert!(stopped.unwrap_err().to_string().contains("interrupted"));
     stopper.join().unwrap();
     database.write(|tx| insert(tx, 1)).unwrap();
+}
+
+/// SQLite's checks may all fall after the ends of such statements.
+#[test]
+fn an_interrupt_ends_a_series_of_short_statements() {
+    let (_data, node) = node();
+    let database = node.database("app").unwrap();
+    // A pattern makes the run heavy, and so makes SQLite check after each instruction.
+    for first in ["SELECT 1", "SELECT count(*) FROM t WHERE x LIKE '%a%'"] {
+        let mut is_ignored = false;
+        let stopped = database.write(|tx| {
+            tx.query_row(first, (), |_| Ok(()))?;
+            insert(tx, 1)?;
+            database.interrupt_handle().interrupt();
+            let deadline = Instant::now() + Duration::from_secs(20);
+            while Instant::now() < deadline {
+                tx.query_row("SELECT 1", (), |_| Ok(()))?;
+            }
+            is_ignored = true;
+            Ok(())
+        });
+        assert!(stopped.unwrap_err().to_string().contains("interrupted"));
+        assert!(!is_ignored);
+        let before = count(&database);
+        database.write(|tx| insert(tx, 2)).unwrap();
+        assert_eq!(count(&database), before + 1);
+    }
 }
 
 /// It would hold up all others for ever.

@@ -327,6 +327,9 @@ impl SqlSession {
             // several databases must be captured on the event loop, and needs its record for that.
             if statement_starts(&all.sql[ready.end..]).next().is_some() {
                 self.recording.record_batch(&self.connection, batch);
+                if self.connection.watch().must_stop() {
+                    return Err(Error::interrupted().into());
+                }
             }
         }
         batch.progress.answer_bytes += answer_bytes;

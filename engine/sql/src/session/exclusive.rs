@@ -11,6 +11,7 @@ use ringlite_replica::{
     rows::{Column, Value},
     writes::WriteId,
 };
+use ringlite_syntax::statement_text::statement_starts;
 use rusqlite::{Connection, ffi};
 
 use super::exposure::{self, TableNames};
@@ -111,7 +112,8 @@ impl SqlSession {
             }
             self.execute_one(ready, &[])
                 .map_err(|stop| self.explain_stop(stop))?;
-            if self.connection.watch().must_stop() {
+            let has_more = statement_starts(&sql[from..]).next().is_some();
+            if has_more && self.connection.watch().must_stop() {
                 return Err(self.connection.explain(Error::interrupted()).into());
             }
         }

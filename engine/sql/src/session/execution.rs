@@ -5,6 +5,7 @@ use ringlite_replica::{
     request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
     rows::Value,
 };
+use ringlite_syntax::statement_text::statement_starts;
 use rusqlite::ffi;
 
 use super::cursor::Cursor;
@@ -83,7 +84,7 @@ impl SqlSession {
                     parameters_used += given.len();
                     from = end;
                     // A script is long although each of its statements is short.
-                    let has_more = !sql[from..].trim_ascii_start().is_empty();
+                    let has_more = statement_starts(&sql[from..]).next().is_some();
                     if has_more {
                         self.recording
                             .record_script(&self.connection, from, parameters_used);

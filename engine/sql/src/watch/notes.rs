@@ -8,9 +8,9 @@ use ringlite_vfs::CommitNote;
 use super::Watch;
 use super::states::CommitPhase;
 
-/// SQLite calls its progress handler after a commit, before the statement returns. An interrupt
-/// there would replace the statement's result, and a pause would delay the capture. The number is
-/// bounded because a few statements, such as `PRAGMA optimize`, continue after a commit.
+/// SQLite calls its progress handler after a commit, before the statement returns. A pause there
+/// would delay the capture. The number is bounded because a few statements, such as
+/// `PRAGMA optimize`, continue after a commit.
 const GRACE_CHECKS: u8 = 64;
 
 /// What the next commit of a connection is recorded as.

@@ -1,4 +1,5 @@
-//! Moves a statement off the event loop early if its next step may take long and cannot pause.
+//! The progress handler, and moving a statement off the event loop early if its next step may take
+//! long and cannot pause.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ const CLIENT_DATA: &CStr = c"ringlite watch";
 
 unsafe extern "C" fn must_stop(watch: *mut c_void) -> c_int {
     // SAFETY: the argument is the watch, of which the connection owns a reference.
-    c_int::from(unsafe { &*watch.cast::<Watch>() }.must_stop())
+    let watch = unsafe { &*watch.cast::<Watch>() };
+    c_int::from(watch.must_stop() && !watch.has_statement_ended())
 }
 
 unsafe extern "C" fn release(watch: *mut c_void) {
@@ -30,18 +32,59 @@ unsafe extern "C" fn release(watch: *mut c_void) {
     drop(unsafe { Arc::from_raw(watch.cast::<Watch>()) });
 }
 
-/// Changes the interval of the connection's progress handler.
-fn set_progress_steps(connection: &Connection, steps: c_int) {
+fn watch_of(connection: &Connection) -> Option<&Watch> {
     // SAFETY: the connection is open, and keeps its client data until it closes.
     unsafe {
         let watch = ffi::sqlite3_get_clientdata(connection.handle(), CLIENT_DATA.as_ptr());
-        if !watch.is_null() {
+        watch.cast::<Watch>().as_ref()
+    }
+}
+
+/// Changes the interval of the connection's progress handler.
+fn set_progress_steps(connection: &Connection, steps: c_int) {
+    if let Some(watch) = watch_of(connection) {
+        let watch = std::ptr::from_ref(watch).cast_mut().cast();
+        // SAFETY: the connection is open, and keeps the watch alive.
+        unsafe {
             ffi::sqlite3_progress_handler(connection.handle(), steps, Some(must_stop), watch);
         }
     }
 }
 
+/// Calls `sqlite3_step`, and lets the progress handler see which statement is running. A ROLLBACK
+/// runs without the handler, because it must also end the transaction of a stopped run.
+///
+/// # Safety
+/// The statement must be live, and belong to the connection.
+pub(in super::super) unsafe fn step(
+    connection: &Connection,
+    raw: *mut ffi::sqlite3_stmt,
+    rolls_back: bool,
+) -> c_int {
+    // SAFETY: the statement is live.
+    let step = || unsafe { ffi::sqlite3_step(raw) };
+    match watch_of(connection) {
+        Some(watch) if rolls_back => watch.with_check_steps(connection, 0, step),
+        Some(watch) => {
+            let outer = watch.stepping.swap(raw, Ordering::Relaxed);
+            let code = step();
+            watch.stepping.store(outer, Ordering::Relaxed);
+            code
+        }
+        None => step(),
+    }
+}
+
 impl Watch {
+    /// SQLite calls the progress handler once more after a statement has ended. A stop would then
+    /// report an interrupt without undoing the statement's changes. This also holds while a step
+    /// recompiles its statement, which the authorizer stops instead.
+    fn has_statement_ended(&self) -> bool {
+        let statement = self.stepping.load(Ordering::Relaxed);
+        // SAFETY: the pointer is set only within a step of that statement, which has called this.
+        !statement.is_null() && unsafe { ffi::sqlite3_stmt_busy(statement) } == 0
+    }
+
     /// Makes a new connection consult this watch after every `steps` instructions.
     pub(in super::super) fn watch_progress(
         self: &Arc<Self>,
@@ -90,7 +133,7 @@ impl Watch {
         if is_costly {
             self.is_heavy.store(true, Ordering::Relaxed);
         }
-        if !self.is_heavy() {
+        if !self.is_heavy() && !self.is_stopped() {
             return step();
         }
         if self.must_leave() && !takes_snapshots {
@@ -102,7 +145,16 @@ impl Watch {
             return step();
         }
         // It leaves or stops at the first call of the progress handler.
-        set_progress_steps(connection, 1);
+        self.with_check_steps(connection, 1, step)
+    }
+
+    fn with_check_steps<T>(
+        &self,
+        connection: &Connection,
+        steps: c_int,
+        step: impl FnOnce() -> T,
+    ) -> T {
+        set_progress_steps(connection, steps);
         let stepped = step();
         set_progress_steps(connection, self.check_steps.load(Ordering::Relaxed));
         stepped

@@ -156,17 +156,18 @@ fn a_script_that_fails_after_it_has_waited_waits_for_its_first_part() {
 /// SQLite calls its progress handler once more after the commit.
 #[test]
 fn an_interrupt_that_comes_after_the_commit_does_not_deny_it() {
-    for sql in [INSERT.to_owned(), format!("{INSERT}; {INSERT}")] {
+    let script = format!("{INSERT}; {INSERT}");
+    for (sql, error) in [(INSERT, None), (&script, Some(Error::OutcomeUnknown))] {
         let (mut node, _) = TestNode::leading(|_| ());
         node.check_clock_often();
         let session = node.open(2);
-        let written = node.execute(session, &sql);
+        let written = node.execute(session, sql);
         node.run_until_commit();
         node.handle_inputs([Input::Interrupted { session }]);
         node.finish_workers();
         node.commit_all();
         assert_eq!(node.rows(), 1);
-        assert_eq!(node.reply(written), Err(Error::OutcomeUnknown), "{sql}");
+        assert_eq!(node.reply(written).err(), error, "{sql}");
     }
 }
 

@@ -112,8 +112,10 @@ fn queries_are_answered_as_rqlite_does() {
     assert!(ask(&address, "POST", strong, "[\"SELECT 1\"]").json()["raft_index"].is_u64());
     let script = first("/db/execute", "BEGIN; INSERT INTO t VALUES (1); COMMIT");
     assert_eq!(script, json!({"last_insert_id": 1, "rows_affected": 1}));
+    let short_statements = Vec::from_iter((0..100_000).map(|n| format!("SELECT {n};")));
     for (path, sql, words) in [
         ("query", ENDLESS.to_owned(), "query timeout"),
+        ("execute", short_statements.concat(), "execute timeout"),
         (
             "execute",
             format!("INSERT INTO t {ENDLESS}"),

@@ -121,3 +121,33 @@ fn an_error_that_a_closed_query_has_discarded_is_reported_again() {
     assert_ne!(pipeline(&mut connection, &[text(INSERT)]), [0]);
     assert_eq!(pipeline(&mut connection, &[text(INSERT)]), [0]);
 }
+
+#[test]
+fn a_loss_that_ends_an_interrupted_query_is_reported_again() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let mut connection = RawConnection::with_database(&nodes.addresses()[0], "app");
+    pipeline(&mut connection, &[text("CREATE TABLE t (a UNIQUE)")]);
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) \
+                   INSERT INTO t SELECT max(i) FROM n";
+    for write in [ROLLS_BACK, endless] {
+        for (next, code) in [(INSERT, ABORTED), ("BEGIN", 0)] {
+            assert_eq!(
+                pipeline(&mut connection, &["BEGIN", INSERT].map(text)),
+                [0; 2]
+            );
+            let query = Request::QuerySql {
+                database: 0,
+                sql: format!("{write} RETURNING a"),
+                parameters: Vec::new(),
+            };
+            let mut bytes = Vec::new();
+            query.encode(&mut bytes).unwrap();
+            (Request::Interrupt { database: 0 }.encode(&mut bytes)).unwrap();
+            connection.send(&bytes);
+            while !matches!(connection.hear(), Answer::Response(Response::Empty)) {}
+            assert_eq!(pipeline(&mut connection, &[text(next)]), [code], "{write}");
+            pipeline(&mut connection, &[text("ROLLBACK")]);
+        }
+    }
+}

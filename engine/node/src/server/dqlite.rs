@@ -440,6 +440,15 @@ impl ClientConnection {
         }
     }
 
+    fn note_query_reply(&mut self, reply: &Result<Reply, Error>, is_interrupted: bool) {
+        if reply.is_err() {
+            self.pipeline.query_failed();
+        }
+        if is_interrupted {
+            self.note_interrupt();
+        }
+    }
+
     /// Waits for an INTERRUPT and takes it. Fails if the client disconnects.
     async fn next_interrupt(&mut self) -> std::io::Result<()> {
         while !self.incoming.take_interrupt() {
@@ -576,9 +585,7 @@ impl ClientConnection {
                 mut is_interrupted,
                 ..
             } = self.submit_and_wait(ShardRequest::Sql(work)).await?;
-            if is_interrupted {
-                self.note_interrupt();
-            }
+            self.note_query_reply(&reply, is_interrupted);
             let more = matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete);
             let is_stopped = is_interrupted && matches!(&reply, Err(error) if error.is_interrupt());
             if !more && !is_stopped {
@@ -611,6 +618,7 @@ impl ClientConnection {
                     .submit_and_wait(ShardRequest::Sql(Work::Interrupt))
                     .await?;
                 let has_failed = ended.reply.is_err();
+                self.note_query_reply(&ended.reply, true);
                 self.write(Response::of_reply(ended.reply)).await?;
                 if has_failed {
                     self.write(Response::Empty).await?;

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use ringlite_replica::request::{Reply, Request, Source, StatementId, TransactionState, Work};
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::nesting::Nesting;
-use ringlite_syntax::statement_text::controls_transaction;
+use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
+use ringlite_syntax::tokens::is_one_of;
 
 /// The transaction of a connection, as its client has seen it.
 #[derive(Default)]
@@ -27,7 +28,7 @@ pub(super) struct Pipeline {
     report: Report,
 }
 
-/// What has become of a report of the loss that was sent in place of further rows.
+/// What has become of a report of the loss that was the last response to a query.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Report {
     #[default]
@@ -56,7 +57,7 @@ impl Pipeline {
                 Source::Prepared { statement, .. } => self.controls.get(statement).cloned(),
             }),
             Work::Prepare { sql, .. } => Issued::Prepare(Arc::clone(sql)),
-            Work::Continue => Issued::NextRows,
+            Work::Continue | Work::Interrupt => Issued::NextRows,
             Work::Finalize(statement) => return self.controls.remove(statement).and(None),
             _ => return None,
         })
@@ -67,13 +68,17 @@ impl Pipeline {
         let Issued::Run(sql) = issued else {
             return None;
         };
-        if std::mem::take(&mut self.report) == Report::Discarded {
+        let sql = sql.as_deref().unwrap_or_default();
+        // A client that begins a transaction does not rely on an earlier one.
+        if std::mem::take(&mut self.report) == Report::Discarded
+            && !is_one_of(first_keyword(sql), &["BEGIN"])
+        {
             self.expected = Nesting::begun();
         }
         if !self.has_lost_transaction() {
             return None;
         }
-        self.expected.follow(sql.as_deref().unwrap_or_default());
+        self.expected.follow(sql);
         Some(Error::rolled_back_earlier())
     }
 
@@ -87,7 +92,6 @@ impl Pipeline {
         self.is_open = state != TransactionState::None;
         match (issued, reply) {
             (Issued::Run(_) | Issued::NextRows, Ok(_)) if !self.is_open => self.forget_loss(),
-            (Issued::NextRows, Err(_)) if self.has_lost_transaction() => self.report = Report::Sent,
             (Issued::Run(Some(sql)), _) => self.expected.follow(&sql),
             (
                 Issued::Prepare(sql),
@@ -110,6 +114,13 @@ impl Pipeline {
     /// Whether the next statement fails, unless the client has waited for the current response.
     pub(super) fn has_lost_transaction(&self) -> bool {
         self.expected.is_open() && !self.is_open
+    }
+
+    /// Takes note that a query has failed.
+    pub(super) fn query_failed(&mut self) {
+        if self.has_lost_transaction() {
+            self.report = Report::Sent;
+        }
     }
 
     /// Takes note of an INTERRUPT.

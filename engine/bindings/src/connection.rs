@@ -51,7 +51,7 @@ pub struct Connection {
 #[derive(Clone, Default)]
 pub struct Interrupter {
     statement: Arc<Mutex<Option<Interrupt>>>,
-    /// Interrupts a script between two statements.
+    /// Interrupts a script or a series between two statements.
     is_set: Arc<AtomicBool>,
 }
 
@@ -67,6 +67,20 @@ impl Interrupter {
         self.is_set.store(true, Ordering::Relaxed);
         if let Some(statement) = &*self.statement() {
             statement();
+        }
+    }
+
+    /// Forgets earlier interrupts, at the start of a script or a series.
+    pub fn reset(&self) {
+        self.is_set.store(false, Ordering::Relaxed);
+    }
+
+    /// # Errors
+    /// An interrupt has arrived since [`Interrupter::reset`].
+    pub fn check(&self) -> Result<()> {
+        match self.is_set.load(Ordering::Relaxed) {
+            true => Err(interrupted()),
+            false => Ok(()),
         }
     }
 
@@ -292,14 +306,15 @@ impl Connection {
     /// The error of the failed statement. A retryable error becomes "outcome unknown" if an earlier
     /// statement may have been committed.
     pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting) -> Result<()> {
-        self.interrupter.is_set.store(false, Ordering::Relaxed);
+        self.interrupter.reset();
         let mut is_callers_transaction = self.in_transaction();
         let mut may_have_committed = false;
         let is_left_open = may_leave_transaction_open(sql);
         let ran = StatementText::all(sql).try_for_each(|text| {
-            if waiting.is_stopped() || self.interrupter.is_set.load(Ordering::Relaxed) {
+            if waiting.is_stopped() {
                 return Err(interrupted());
             }
+            self.interrupter.check()?;
             let text = text?;
             self.is_private = !is_callers_transaction && !is_left_open;
             self.query(&text, Vec::new(), waiting)?;
@@ -451,6 +466,6 @@ fn interrupted() -> Error {
     Error {
         kind: ErrorKind::Interrupted,
         code: ffi::SQLITE_INTERRUPT,
-        message: "the script was interrupted".into(),
+        message: "the call was interrupted between two statements".into(),
     }
 }

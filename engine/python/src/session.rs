@@ -224,11 +224,15 @@ impl Session {
         autocommit: bool,
     ) -> PyResult<u64> {
         let (py, text) = (items.py(), &statement.text);
+        let shared = self.shared.get();
+        let (interrupter, _) = shared.map_err(|error| to_exception(py, error))?;
+        interrupter.reset();
         let changes = Chunks::of(text.parameters(), items)?.try_fold(0, |mut changes, chunk| {
             py.check_signals()?;
             let chunk = chunk?;
             self.run(py, statement, autocommit, |connection, waiting| {
                 for values in chunk {
+                    interrupter.check()?;
                     changes += if statement.is_query {
                         connection.query(text, values, waiting)?.len() as u64
                     } else {

@@ -94,6 +94,20 @@ def test_one_thread_interrupts_another(db: ringlite.Connection) -> None:
         endless.result()
 
 
+def test_an_interrupt_between_two_rows_ends_executemany(db: ringlite.Connection) -> None:
+    def rows():
+        yield [1]
+        db.interrupt()
+        yield [2]
+
+    db.autocommit = True
+    with pytest.raises(ringlite.OperationalError, match="was interrupted"):
+        db.executemany("INSERT INTO t (id) VALUES (?)", rows())
+    assert ids(db) == []
+    db.executemany("INSERT INTO t (id) VALUES (?)", [[3]])
+    assert ids(db) == [3]
+
+
 def test_threads_lose_no_update(db: ringlite.Connection, node: ringlite.Node, name: str) -> None:
     def count_up(_: int) -> None:
         own = node.connect(name)

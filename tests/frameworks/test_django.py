@@ -131,6 +131,19 @@ def test_a_failed_migration_leaves_nothing() -> None:
 
 
 @pytest.mark.usefixtures("choice")
+def test_a_migration_that_loses_its_transaction_leaves_its_block(cluster: Cluster) -> None:
+    with pytest.raises(OperationalError) as raised, connection.schema_editor() as editor:
+        editor.delete_model(Choice)
+        with cluster.leader_killed():
+            pass
+    assert isinstance(raised.value.__cause__, ringlite.RetryableError)
+    assert not connection.in_atomic_block
+    assert texts() == ["Tea"]
+    with pytest.raises(IntegrityError):
+        Choice.objects.create(question_id=9, text="Orphan")
+
+
+@pytest.mark.usefixtures("choice")
 def test_a_failed_loaddata_keeps_foreign_keys_on(tmp_path: Path) -> None:
     fixture = tmp_path / "invalid.json"
     fixture.write_text('[{"model": "polls.question", "pk": 2, "fields": {"text": "No date"}}]')

@@ -17,6 +17,7 @@ from .creation import DatabaseCreation
 from .cursor import FormatCursor
 from .features import DatabaseFeatures
 from .operations import DatabaseOperations
+from .schema import DatabaseSchemaEditor
 from .settings import addresses, connect_arguments
 
 ringlite.register_adapter(decimal.Decimal, str)
@@ -39,6 +40,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     creation_class = DatabaseCreation  # type: ignore[assignment]
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
+    SchemaEditorClass = DatabaseSchemaEditor
     _lost_savepoint: str | None = None
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:

@@ -102,6 +102,7 @@ impl JointCommits {
             joint.is_vetoed.swap(false, Ordering::Relaxed)
                 || joint.are_commits_forbidden.load(Ordering::Relaxed)
                 || joint.watch.has_failed_comparison()
+                || joint.watch.is_abandoned()
                 || !joint.begin(is_written)
         }))
     }

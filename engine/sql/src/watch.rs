@@ -291,6 +291,11 @@ impl Watch {
         self.stop.load(Ordering::Relaxed) != 0
     }
 
+    /// Whether the run was stopped, and no caller will learn its result.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_stopped() && *self.caller() == Caller::Gone
+    }
+
     /// The time since the start of the run.
     pub(super) fn run_time(&self) -> Duration {
         let begun = self.begun_at.load(Ordering::Relaxed);

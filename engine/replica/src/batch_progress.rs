@@ -43,6 +43,8 @@ const UNFINISHED: &str = "a transaction must end in the request that begins it, 
                           back: send all of it in one request, or use `transaction`";
 const PARTLY_UNFINISHED: &str = "the statements before the last BEGIN were committed, but its \
                                  transaction has not ended in this request, and was rolled back";
+const NOT_COMMITTED: &str = "the transaction has not committed in this request, and was rolled \
+                             back: see the error of another of its statements";
 
 impl BatchProgress {
     /// Fails the statements of a transaction that the batch has left open. Those before it have
@@ -61,11 +63,13 @@ impl BatchProgress {
             return Err(first.unwrap_or_else(|| Error::misuse(ffi::SQLITE_ERROR, UNFINISHED)));
         };
         let mut bytes = 0;
-        let answers = self.answers.iter_mut().skip(start.answer_count);
-        for (number, (answer, _)) in answers.enumerate() {
+        let answers = (self.answers.get_mut(start.answer_count..)).unwrap_or_default();
+        let has_error = (answers.iter()).any(|(it, _)| matches!(it, StatementResult::Failed(_)));
+        for (number, (answer, _)) in answers.iter_mut().enumerate() {
             let what = match answer {
                 StatementResult::Failed(_) => continue,
                 _ if number == 0 && start.from > 0 => PARTLY_UNFINISHED,
+                _ if has_error => NOT_COMMITTED,
                 _ => UNFINISHED,
             };
             *answer = StatementResult::Failed(Error::misuse(ffi::SQLITE_ERROR, what));

@@ -425,7 +425,7 @@ impl SqlSession {
             // A write commits now.
             self.connection.reset(statement)?;
             return Err(match writes && !batch.is_transaction {
-                true => rows_not_returned(),
+                true => rows_not_returned(self.in_transaction()),
                 false => error,
             });
         }
@@ -511,10 +511,14 @@ fn too_large(message: String) -> Error {
     Error::Sqlite { code, message }
 }
 
-fn rows_not_returned() -> Error {
+fn rows_not_returned(in_transaction: bool) -> Error {
+    let state = match in_transaction {
+        true => "take effect if its transaction commits",
+        false => "were applied",
+    };
     too_large(format!(
-        "the statement's changes were applied, but its rows exceed the limit of {} MiB or the \
-         node's free memory: do not repeat it, and read the rows with SELECT",
+        "the statement's changes {state}, but its rows exceed the limit of {} MiB or the node's \
+         free memory: do not repeat it, and read the rows with SELECT",
         ROWS_BYTES_MAX >> 20
     ))
 }

@@ -136,6 +136,26 @@ fn the_limit_counts_the_size_of_values_and_its_error_gives_usable_advice() {
         assert_eq!(error.contains("changes were applied"), rows > 0, "{error}");
         assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[rows]]));
     }
+    let undone = json!(["BEGIN", write[0], "ROLLBACK"]);
+    let error = results(&address, "/db/execute", &undone)[1]["error"].to_string();
+    assert!(error.contains("if its transaction commits"), "{error}");
+}
+
+#[test]
+fn a_failed_commit_fails_the_statements_of_its_transaction() {
+    let (_directory, nodes) = three_nodes();
+    let (_, address) = leader_and_follower(&nodes);
+    let statements = json!([
+        "CREATE TABLE t (a PRIMARY KEY, b REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
+        "BEGIN",
+        "INSERT INTO t VALUES (1, 2)",
+        "COMMIT",
+    ]);
+    let found = results(&address, "/db/execute", &statements);
+    let error = |number: usize| found[number]["error"].to_string();
+    assert!(error(2).contains("another of its statements"), "{found}");
+    assert!(error(3).contains("FOREIGN KEY"), "{found}");
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[0]]));
 }
 
 #[test]

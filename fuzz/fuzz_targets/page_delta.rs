@@ -7,13 +7,14 @@ use libfuzzer_sys::fuzz_target;
 use ringlite_raft::{LogIndex, Message, Term};
 use ringlite_replica::DatabaseId;
 use ringlite_replica::deltas::{Delta, DeltaMessage, encode};
-use ringlite_replica::payload::{DatabaseChange, Section, encode_pages};
-use ringlite_vfs::{Page, PageNumber, PageSize};
+use ringlite_replica::payload::{DatabaseChange, DigestStep, Section, encode_pages};
+use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
 fuzz_target!(|data: &[u8]| {
     let term = Term(1);
     let _ = ringlite_replica::Hold::decode(data);
     drop(ringlite_replica::FollowerReport::decode(data));
+    let _ = ringlite_replica::DigestReport::decode(data);
     if let Ok(message) = DeltaMessage::decode(term, &Bytes::copy_from_slice(data))
         && let Message::Application { body, .. } = message.encode(term)
     {
@@ -31,6 +32,10 @@ fuzz_target!(|data: &[u8]| {
         database: DatabaseId(LogIndex(1)),
         page_count: 1,
         pages: pages.take(1_000).collect(),
+        digests: (data.len() % 2 == 1).then_some(DigestStep {
+            before: ContentDigest(1),
+            after: ContentDigest(data.len() as u64),
+        }),
     })];
     let payload = encode_pages(&sections);
     if let Some(delta) = encode(&payload, &sections, base) {

@@ -47,6 +47,12 @@ pub enum Input {
     /// This node is about to stop. It still votes and acknowledges, but does not campaign: if it
     /// won, the cluster would soon be without a leader again.
     Retire,
+    /// Whether this node could not serve clients as the leader. It still votes and acknowledges,
+    /// but declines transfers, and campaigns only if no other node is elected for a while. It may
+    /// have entries that the others need before one of them can lead.
+    Unfit(bool),
+    /// A leader steps down, and makes another voter campaign immediately.
+    Resign,
     /// Log compaction: neither the caller nor a restart needs the entries up to `up_to` any more,
     /// so the log now starts after it. They must be applied and durable on this node. A member that
     /// lacks some of them will need a snapshot.

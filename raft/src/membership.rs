@@ -34,7 +34,7 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version supports. `docs/FORMAT.md` describes each level.
-    pub const NEWEST: FormatLevel = FormatLevel(9);
+    pub const NEWEST: FormatLevel = FormatLevel(10);
     /// The first level at which a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
     /// The level that adds page deltas, compression and incremental snapshots.
@@ -47,6 +47,8 @@ impl FormatLevel {
     pub const CHANGE_CAPTURE: FormatLevel = FormatLevel(8);
     /// The level that adds the data for unattended operation, which `docs/FORMAT.md` lists.
     pub const UNATTENDED: FormatLevel = FormatLevel(9);
+    /// The level at which the log has a digest of each database's content.
+    pub const CONTENT_DIGESTS: FormatLevel = FormatLevel(10);
 }
 
 impl std::fmt::Display for FormatLevel {

@@ -76,6 +76,8 @@ pub struct Raft {
     reported_removal: Option<EntryId>,
     /// This node is about to stop.
     is_retiring: bool,
+    /// See [`Input::Unfit`].
+    is_unfit: bool,
     /// This node's free disk space in bytes, which it reports to the leader.
     room_bytes: u64,
     transfer: Option<Transfer>,
@@ -144,6 +146,7 @@ impl Raft {
             was_member: log.has_configuration(|known| config.own_role(known).is_some()),
             reported_removal: None,
             is_retiring: false,
+            is_unfit: false,
             room_bytes: u64::MAX,
             transfer: None,
             lease: Lease::default(),
@@ -159,9 +162,8 @@ impl Raft {
             config,
         };
         if raft.log.commit() > raft.log.base() {
-            raft.events.push(Effect::Committed {
-                up_to: raft.log.commit(),
-            });
+            let up_to = raft.log.commit();
+            raft.events.push(Effect::Committed { up_to });
         }
         raft.clear_settled_debt();
         raft.restart_election_timer();
@@ -195,6 +197,12 @@ impl Raft {
             Input::PeerLost { peer } => self.peer_lost(peer),
             Input::Room { bytes } => self.room_bytes = bytes,
             Input::Retire => self.retire(),
+            Input::Unfit(is_unfit) => self.set_unfit(is_unfit),
+            Input::Resign => {
+                if self.role == Role::Leader {
+                    self.resign();
+                }
+            }
             Input::Cut { up_to } => self.compact(up_to),
             Input::EntriesRead { peer, entries } => self.entries_read(peer, entries),
             Input::Resend { peer, from } => {

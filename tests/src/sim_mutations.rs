@@ -54,6 +54,20 @@ const MISTAKES: &[Mistake] = &[
         ],
     },
     Mistake {
+        what: "a node believes whatever database file it finds",
+        made_by: "Ringlite 0.3.0",
+        bugs: &[
+            (
+                "FileNotChecked",
+                "a file's digest is not compared with the log's",
+            ),
+            (
+                "WrongFileLeads",
+                "a leader serves although one of its files is wrong",
+            ),
+        ],
+    },
+    Mistake {
         what: "a transaction waits for itself",
         made_by: "Ringlite 0.3.0",
         bugs: &[(

@@ -4,6 +4,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 
+use crate::content_digest::ContentDigest;
 use crate::epoch::Epoch;
 use crate::large::{Companion, Progress, Refusal};
 
@@ -23,6 +24,8 @@ pub(crate) struct Activity {
     pub(crate) refusal: RefCell<Option<Refusal>>,
     /// The last frame of the open transaction, if all of them were sent ahead.
     pub(crate) sent_up_to: Cell<Option<u32>>,
+    /// How the commit of the open transaction changes the content digest.
+    pub(crate) digest_change: Cell<ContentDigest>,
 }
 
 impl Activity {

@@ -79,9 +79,7 @@ impl Database {
         epoch.show_committed(&header);
         let mut history = lock(&inner.history);
         history.committed = header;
-        history.captured = header;
-        history.sent_up_to = None;
-        history.notes.clear();
+        history.forget_uncaptured();
         inner.changed.store(false, Ordering::Release);
         let commit_point = history.commit_point();
         drop(history);

@@ -1,6 +1,8 @@
 //! Extracts the page images of committed transactions, for replication.
 
+use crate::activity::Activity;
 use crate::commit_note::CommitNote;
+use crate::content_digest::ContentDigest;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::header::CommitPoint;
@@ -23,18 +25,16 @@ pub struct Capture {
     pub follows_sent: bool,
     /// The notes of these commits, oldest first.
     pub notes: Vec<CommitNote>,
+    /// How these commits change the content digest, including any pages that were sent ahead.
+    pub digest_change: ContentDigest,
 }
 
 impl DatabaseInner {
     /// Records a commit, if there was one, when SQLite releases WRITE. The caller still holds the
-    /// slot, so the live header is consistent and the next writer has not begun. `sent_up_to` is
-    /// the commit's last frame if it was sent ahead.
-    pub(crate) fn note_write_released(
-        &self,
-        epoch: &Epoch,
-        sent_up_to: Option<u32>,
-        note: impl FnOnce() -> Option<CommitNote>,
-    ) {
+    /// slot, so the live header is consistent and the next writer has not begun.
+    pub(crate) fn note_write_released(&self, epoch: &Epoch, activity: &Activity) {
+        let (sent_up_to, digest_change) =
+            (activity.sent_up_to.take(), activity.digest_change.take());
         let header = epoch.live.index.live_header();
         // Frames above the last committed one were spilled by a transaction that rolled back. They
         // would otherwise stay in memory until a commit of that size overwrites them.
@@ -46,9 +46,9 @@ impl DatabaseInner {
         }
         if history.committed != header {
             history.committed = header;
-            history
-                .notes
-                .extend(note().map(|note| (header.max_frame(), note)));
+            let note = activity.companion.get().and_then(|it| it.note_commit());
+            (history.notes).extend(note.map(|note| (header.max_frame(), note)));
+            (history.digest_changes).push((header.max_frame(), digest_change));
             history.sent_up_to = sent_up_to.or(history.sent_up_to);
             self.changed.store(true, Ordering::Release);
         }
@@ -100,6 +100,7 @@ impl Database {
             commit_point,
             follows_sent: sent_up_to.is_some(),
             notes: history.notes.drain(..).map(|(_, note)| note).collect(),
+            digest_change: history.digest_changes.drain(..).map(|(_, it)| it).sum(),
         })
     }
 }

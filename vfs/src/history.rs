@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::commit_note::CommitNote;
+use crate::content_digest::ContentDigest;
 use crate::header::{CommitPoint, IndexHeader};
 use crate::wal_position::WalPosition;
 
@@ -25,6 +26,8 @@ pub(crate) struct History {
     pub(crate) sent_up_to: Option<u32>,
     /// The notes of the commits that are not captured, each with its last frame.
     pub(crate) notes: Vec<(u32, CommitNote)>,
+    /// How each of those commits changes the content digest, with its last frame.
+    pub(crate) digest_changes: Vec<(u32, ContentDigest)>,
     /// The number of frames that restarts have removed from the start of the WAL.
     removed_frames: u64,
     /// The generations that still have commits in the WAL, in ascending order. It is never empty.
@@ -42,6 +45,7 @@ impl History {
             captured: header,
             sent_up_to: None,
             notes: Vec::new(),
+            digest_changes: Vec::new(),
             removed_frames: 0,
             generations: vec![Generation {
                 number: 1,
@@ -114,6 +118,14 @@ impl History {
         point.total_frames < self.removed_frames
     }
 
+    /// Treats all commits as captured.
+    pub(crate) fn forget_uncaptured(&mut self) {
+        self.captured = self.committed;
+        self.sent_up_to = None;
+        self.notes.clear();
+        self.digest_changes.clear();
+    }
+
     /// Makes `to`, which is resolved, the last commit and begins a new generation there.
     pub(crate) fn roll_back(&mut self, to: &CommitPoint, generation: u64) {
         self.generations
@@ -123,9 +135,7 @@ impl History {
             total_frames: to.total_frames,
         });
         self.committed = to.header;
-        self.captured = to.header;
-        self.sent_up_to = None;
-        self.notes.clear();
+        self.forget_uncaptured();
         self.pins.retain(|_, frame| *frame <= to.position.frame);
     }
 

@@ -103,6 +103,7 @@ impl DatabaseInner {
         epoch.frames.truncate(frames);
         history.committed = before.header;
         history.notes.retain(|(frame, _)| *frame <= frames);
+        (history.digest_changes).retain(|(frame, _)| *frame <= frames);
         let is_changed = history.captured != history.committed;
         self.changed.store(is_changed, Ordering::Release);
         drop(history);

@@ -78,8 +78,10 @@ mod changed_pages;
 mod checkpoint;
 mod commit_note;
 mod connection;
+mod content_digest;
 mod creation;
 mod database;
+mod digest_computation;
 mod disk_wait;
 mod epoch;
 mod error;
@@ -112,6 +114,7 @@ mod removal;
 mod repair;
 mod restart;
 mod rollback;
+mod scan;
 mod spill;
 mod sync;
 mod temporary;
@@ -130,6 +133,7 @@ pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, outdate_snapshot, read_position,
     schema_database, take_refusal, transaction_is_too_large,
 };
+pub use content_digest::ContentDigest;
 pub use creation::{
     create_database_file, create_marked_database_file, first_page, validate_database_name,
 };

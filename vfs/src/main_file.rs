@@ -12,7 +12,7 @@ use crate::error::VfsError;
 use crate::lock;
 use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
-use crate::page_sums::{self, PageSums};
+use crate::page_sums::{PageSums, block_of};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::unnamed_file::{shrink, sync_range};
@@ -107,6 +107,11 @@ impl MainFile {
         self.page_size
     }
 
+    /// The checksums of its pages.
+    pub(crate) fn sums(&self) -> &PageSums {
+        &self.sums
+    }
+
     /// Its size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Acquire)
@@ -176,7 +181,7 @@ impl MainFile {
 
     /// Writes pages and their checksums into the page cache. Ascending page numbers are fastest.
     pub(crate) fn write_pages(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
-        let groups = pages.chunk_by(|a, b| a.0 < b.0 && page_sums::are_near(a.0, b.0));
+        let groups = pages.chunk_by(|a, b| a.0 < b.0 && block_of(a.0) == block_of(b.0));
         let mut groups = groups.flat_map(|group| group.chunks(GROUP_PAGES_MAX));
         groups.try_for_each(|group| self.write_group(group))
     }

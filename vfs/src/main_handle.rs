@@ -274,10 +274,8 @@ impl MainHandle {
         let held = self.exclusive.get() & mask;
         self.exclusive.set(self.exclusive.get() & !held);
         if held & 1 << WRITE != 0 {
-            let sent_up_to = self.activity.sent_up_to.take();
-            let note = || self.activity.companion.get()?.note_commit();
             self.database
-                .note_write_released(&self.epoch, sent_up_to, note);
+                .note_write_released(&self.epoch, &self.activity);
         }
         for slot in (0..SLOTS).filter(|slot| held & 1 << slot != 0) {
             self.view().locks.release_exclusive(slot);

@@ -4,17 +4,23 @@
 //! of a page of zeros. A page that was never written, and is zeros in both files, is therefore
 //! valid. There is no header: its information is available elsewhere, and it would be one more
 //! thing that can be corrupted.
+//!
+//! For each block of the file, memory holds a summary, which takes 6 KiB per GiB of 4 KiB pages.
+//! It verifies the block's checksums without their pages, and has their part of the content digest.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crc32fast::Hasher;
 
-use crate::disk_wait;
+use crate::content_digest::ContentDigest;
 use crate::error::VfsError;
 use crate::page::{Page, PageNumber, PageSize};
+use crate::sync::Mutex;
+use crate::{disk_wait, lock};
 
 /// The suffix that is appended to the database's name.
 pub(crate) const SUFFIX: &str = ".sum";
@@ -26,9 +32,10 @@ pub const DATABASE_FILE_SUFFIXES: [&str; 2] = ["", SUFFIX];
 /// MiB of 4 KiB pages, and costs little more than a single checksum.
 const BLOCK_BYTES: u64 = 64 << 10;
 /// The usual unit in which the kernel writes a file.
-const FILE_BLOCK_BYTES: u64 = 4 << 10;
+pub(crate) const SUM_BLOCK_BYTES: usize = 4 << 10;
 /// The size of one checksum.
 const SUM_BYTES: usize = 4;
+const SUMS_IN_BLOCK: u32 = (SUM_BLOCK_BYTES / SUM_BYTES) as u32;
 /// The size of each read when the checksums of a database file are computed.
 const READ_BYTES: usize = 1 << 20;
 
@@ -42,7 +49,42 @@ pub(crate) fn path_of(directory: &Path, name: &str) -> PathBuf {
 pub(crate) struct PageSums {
     file: File,
     path: PathBuf,
+    page_size: PageSize,
     zeros: u32,
+    is_rebuilt: bool,
+    /// One for each block. `None` once a block has been found corrupt.
+    summaries: Mutex<Vec<Option<Summary>>>,
+}
+
+/// One block of the file, with zeros beyond its end.
+pub(crate) struct SumBlock {
+    sums: [[u8; SUM_BYTES]; SUMS_IN_BLOCK as usize],
+    zeros: u32,
+}
+
+impl SumBlock {
+    /// `bytes` is a whole block, and `zeros` the CRC-32 of a page of zeros.
+    pub(crate) fn new(bytes: &[u8], zeros: u32) -> SumBlock {
+        let mut sums = [[0; SUM_BYTES]; SUMS_IN_BLOCK as usize];
+        sums.as_flattened_mut()[..bytes.len()].copy_from_slice(bytes);
+        SumBlock { sums, zeros }
+    }
+
+    /// The CRC-32 of one of its pages.
+    pub(crate) fn checksum(&self, number: PageNumber) -> u32 {
+        u32::from_le_bytes(self.sums[slot_of(number)]) ^ self.zeros
+    }
+
+    fn crc(&self) -> u32 {
+        crc32fast::hash(self.sums.as_flattened())
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Summary {
+    crc: u32,
+    /// Of all its pages, including those beyond the end of the database.
+    digest: ContentDigest,
 }
 
 impl PageSums {
@@ -55,6 +97,7 @@ impl PageSums {
     ) -> Result<PageSums, VfsError> {
         let path = path_of(directory, name);
         let open = || File::options().read(true).write(true).open(&path);
+        let mut is_rebuilt = false;
         let file = match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 tracing::warn!(
@@ -63,15 +106,101 @@ impl PageSums {
                     path.display()
                 );
                 sums_of_file(&directory.join(name), page_size)?.install(directory, name)?;
+                is_rebuilt = true;
                 open()
             }
             opened => opened,
         };
-        Ok(PageSums {
+        let sums = PageSums {
             file: file.map_err(|source| VfsError::io("open", &path, source))?,
             path,
+            page_size,
             zeros: crc_of_zeros(page_size),
+            is_rebuilt,
+            summaries: Mutex::new(Vec::new()),
+        };
+        let blocks = sums.page_count()?.div_ceil(SUMS_IN_BLOCK.into());
+        let blocks = 0..blocks.min(u64::from(u32::MAX / SUMS_IN_BLOCK)) as u32;
+        let summarise = |index| Some(sums.summarise(index, &sums.read_block(index).ok()?));
+        let summaries = blocks.map(summarise).collect();
+        *lock(&sums.summaries) = summaries;
+        Ok(sums)
+    }
+
+    pub(crate) fn is_rebuilt(&self) -> bool {
+        self.is_rebuilt
+    }
+
+    /// The CRC-32 of a page of zeros.
+    pub(crate) fn zeros(&self) -> u32 {
+        self.zeros
+    }
+
+    /// The digest of the pages of a block, if it is known.
+    pub(crate) fn digest_of(&self, index: u32) -> Option<ContentDigest> {
+        Some(self.summary(index)?.digest)
+    }
+
+    /// Reads a block; `None` if it is corrupt, or is being written.
+    pub(crate) fn read_verified(&self, index: u32) -> Option<SumBlock> {
+        let mut block = SumBlock::new(&[], self.zeros);
+        let into = block.sums.as_flattened_mut();
+        disk_wait::read(&self.file, offset_of_block(index), into, BLOCK_BYTES).ok()?;
+        (self.summary(index)?.crc == block.crc()).then_some(block)
+    }
+
+    fn read_block(&self, index: u32) -> Result<SumBlock, VfsError> {
+        let mut block = SumBlock::new(&[], self.zeros);
+        let into = block.sums.as_flattened_mut();
+        disk_wait::read_blocking(&self.file, offset_of_block(index), into)
+            .map_err(|source| VfsError::io("read", &self.path, source))?;
+        Ok(block)
+    }
+
+    fn summary(&self, index: u32) -> Option<Summary> {
+        let known = lock(&self.summaries).get(index as usize).copied();
+        known.unwrap_or_else(|| Some(self.summarise_empty(index)))
+    }
+
+    fn summarise_empty(&self, index: u32) -> Summary {
+        self.summarise(index, &SumBlock::new(&[], self.zeros))
+    }
+
+    fn summarise(&self, index: u32, block: &SumBlock) -> Summary {
+        let numbers = pages_of_block(index).map(PageNumber);
+        let term = |number| ContentDigest::of_page(self.page_size, number, block.checksum(number));
+        Summary {
+            crc: block.crc(),
+            digest: numbers.map(term).sum(),
+        }
+    }
+
+    /// Changes checksums in a block that has just been read, and returns its new summary.
+    fn change(
+        &self,
+        index: u32,
+        block: &mut SumBlock,
+        checksums: impl Iterator<Item = (PageNumber, u32)>,
+    ) -> Option<Summary> {
+        let intact = self.summary(index).filter(|it| it.crc == block.crc());
+        let mut change = ContentDigest::default();
+        for (number, checksum) in checksums {
+            change += ContentDigest::of_page(self.page_size, number, checksum)
+                - ContentDigest::of_page(self.page_size, number, block.checksum(number));
+            block.sums[slot_of(number)] = (checksum ^ self.zeros).to_le_bytes();
+        }
+        intact.map(|before| Summary {
+            crc: block.crc(),
+            digest: before.digest + change,
         })
+    }
+
+    fn set_summary(&self, index: u32, summary: Option<Summary>) {
+        let mut summaries = lock(&self.summaries);
+        for skipped in summaries.len() as u32..=index {
+            summaries.push(Some(self.summarise_empty(skipped)));
+        }
+        summaries[index as usize] = summary;
     }
 
     /// The number of pages that have a checksum.
@@ -99,31 +228,40 @@ impl PageSums {
         Ok(crc32fast::hash(page) ^ self.zeros == u32::from_le_bytes(expected))
     }
 
-    /// Writes the checksums of ascending pages into the page cache. One write covers them and the
-    /// checksums between them, so the caller must exclude other writers.
+    /// Writes the checksums of ascending pages of one block into the page cache. One write covers
+    /// them and the checksums between them, so the caller must exclude other writers.
     pub(crate) fn write(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
         let (Some((first, _)), Some((last, _))) = (pages.first(), pages.last()) else {
             return Ok(());
         };
-        let mut sums = vec![[0; SUM_BYTES]; (last.0 - first.0) as usize + 1];
-        if sums.len() > pages.len() {
-            disk_wait::read_blocking(&self.file, offset_of(*first), sums.as_flattened_mut())
-                .map_err(|source| VfsError::io("read", &self.path, source))?;
-        }
-        for (number, page) in pages {
-            let sum = crc32fast::hash(page) ^ self.zeros;
-            sums[(number.0 - first.0) as usize] = sum.to_le_bytes();
-        }
+        let index = block_of(*first);
+        let mut block = self.read_block(index)?;
+        let checksums = pages.iter().map(|(at, page)| (*at, crc32fast::hash(page)));
+        let summary = self.change(index, &mut block, checksums);
+        let changed = &block.sums[slot_of(*first)..=slot_of(*last)];
         self.file
-            .write_all_at(sums.as_flattened(), offset_of(*first))
-            .map_err(|source| VfsError::io("write", &self.path, source))
+            .write_all_at(changed.as_flattened(), offset_of(*first))
+            .map_err(|source| VfsError::io("write", &self.path, source))?;
+        self.set_summary(index, summary);
+        Ok(())
     }
 
-    /// Resizes the file for `page_count` pages.
+    /// Resizes the file for `page_count` pages. The caller must exclude other writers.
     pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
+        let shrinks = self.page_count()? > u64::from(page_count);
+        let index = page_count / SUMS_IN_BLOCK;
+        let last_block = shrinks.then(|| self.read_block(index).ok());
         self.file
             .set_len(u64::from(page_count) * SUM_BYTES as u64)
-            .map_err(|source| VfsError::io("resize", &self.path, source))
+            .map_err(|source| VfsError::io("resize", &self.path, source))?;
+        if let Some(block) = last_block {
+            let removed = (page_count + 1..pages_of_block(index).end).map(PageNumber);
+            let removed = removed.map(|number| (number, self.zeros));
+            let summary = block.and_then(|mut block| self.change(index, &mut block, removed));
+            self.set_summary(index, summary);
+            lock(&self.summaries).truncate(index as usize + 1);
+        }
+        Ok(())
     }
 
     /// Makes the written checksums and the size durable.
@@ -134,9 +272,22 @@ impl PageSums {
     }
 }
 
-/// Whether the checksums of two pages are in the same block of the file system.
-pub(crate) fn are_near(a: PageNumber, b: PageNumber) -> bool {
-    offset_of(a) / FILE_BLOCK_BYTES == offset_of(b) / FILE_BLOCK_BYTES
+/// The block of the file that has the checksum of a page.
+pub(crate) fn block_of(number: PageNumber) -> u32 {
+    (number.0 - 1) / SUMS_IN_BLOCK
+}
+
+pub(crate) fn pages_of_block(index: u32) -> Range<u32> {
+    let first = index * SUMS_IN_BLOCK + 1;
+    first..first.saturating_add(SUMS_IN_BLOCK)
+}
+
+pub(crate) fn offset_of_block(index: u32) -> u64 {
+    u64::from(index) * SUM_BLOCK_BYTES as u64
+}
+
+fn slot_of(number: PageNumber) -> usize {
+    ((number.0 - 1) % SUMS_IN_BLOCK) as usize
 }
 
 fn offset_of(number: PageNumber) -> u64 {
@@ -164,6 +315,7 @@ fn sums_of_file(path: &Path, page_size: PageSize) -> Result<PageSumsBuilder, Vfs
 
 /// Computes the checksums of a database file while it is streamed in. With 4096-byte pages, they
 /// take a thousandth of its size in memory.
+#[derive(Debug)]
 pub struct PageSumsBuilder {
     page_size: PageSize,
     zeros: u32,
@@ -197,6 +349,14 @@ impl PageSumsBuilder {
                 self.end_page();
             }
         }
+    }
+
+    /// The content digest of the whole pages so far.
+    pub fn content_digest(&self) -> ContentDigest {
+        let (sums, _) = self.sums.as_chunks();
+        let checksums = sums.iter().map(|sum| u32::from_le_bytes(*sum) ^ self.zeros);
+        let term = |(number, sum)| ContentDigest::of_page(self.page_size, PageNumber(number), sum);
+        (1..).zip(checksums).map(term).sum()
     }
 
     fn end_page(&mut self) {

@@ -26,6 +26,21 @@ pub struct PastState {
 }
 
 impl PastState {
+    /// The size of the database in this state, in pages.
+    pub fn page_count(&self) -> u32 {
+        self.pin.at().page_count()
+    }
+
+    pub(crate) fn epoch(&self) -> &Epoch {
+        &self.epoch
+    }
+
+    /// Those of the pages `numbers` that were in the WAL when it was located.
+    pub(crate) fn in_wal(&self, numbers: Range<u32>) -> &[NewestFrame] {
+        let place = |number| self.newest.partition_point(|entry| entry.number.0 < number);
+        &self.newest[place(numbers.start)..place(numbers.end.max(numbers.start))]
+    }
+
     /// The pages whose image in this state has not been checkpointed yet.
     pub fn pages_only_in_wal(&self) -> PageSet {
         let checkpointed = self.epoch.live.index.backfilled();
@@ -78,9 +93,8 @@ impl Database {
     ) -> Result<(), VfsError> {
         let inner = &*self.inner;
         let mut next_number = numbers.start.max(1);
-        let end = numbers.end.min(past.pin.at().page_count() + 1);
-        let place = |number| past.newest.partition_point(|entry| entry.number.0 < number);
-        let in_wal = &past.newest[place(next_number)..place(end.max(next_number))];
+        let end = numbers.end.min(past.page_count() + 1);
+        let in_wal = past.in_wal(next_number..end);
         let mut from_file = vec![0; inner.page_size.as_usize()];
         for batch in in_wal.chunks(READ_PAGES_BATCH) {
             let images = past.epoch.frames.images(batch);

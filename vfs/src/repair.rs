@@ -6,6 +6,8 @@
 //! that it has been applied here by the time of the repair, and that still no frame holds the page.
 //! A page that a frame does hold is rewritten by the next checkpoint. The page cannot be written in
 //! between, because checkpoints stop at a pin.
+//!
+//! The same holds for an intact page of a wrong file, such as an older copy.
 
 use std::fmt;
 use std::ops::Range;
@@ -40,6 +42,29 @@ impl Pin {
         numbers: Range<u32>,
         damaged_max: usize,
     ) -> Result<FileCheck, VfsError> {
+        self.find_pages(numbers, damaged_max, |_, _| true)
+    }
+
+    /// Like [`Pin::check_file`], but also finds the pages whose CRC-32 differs from that on another
+    /// replica. `checksums` are those of the pages from `first` on.
+    pub fn compare_file(
+        self,
+        first: u32,
+        checksums: &[u32],
+        damaged_max: usize,
+    ) -> Result<FileCheck, VfsError> {
+        let numbers = first..first.saturating_add(checksums.len() as u32);
+        self.find_pages(numbers, damaged_max, |number, page| {
+            crc32fast::hash(page) == checksums[(number.0 - first) as usize]
+        })
+    }
+
+    fn find_pages(
+        self,
+        numbers: Range<u32>,
+        damaged_max: usize,
+        is_right: impl Fn(PageNumber, &[u8]) -> bool,
+    ) -> Result<FileCheck, VfsError> {
         let page_count = self.at().page_count();
         let database = self.database.clone();
         let mut check = FileCheck {
@@ -60,6 +85,7 @@ impl Pin {
             }
             match database.inner.file.read_page(number, &mut page) {
                 Err(error) if main_file::is_corruption(&error) => check.damaged.push(number),
+                Ok(_) if !is_right(number, &page) => check.damaged.push(number),
                 read => drop(read?),
             }
         }
@@ -76,12 +102,43 @@ impl Database {
     pub fn forget_damage(&self) {
         self.inner.clear_corruption();
     }
+
+    /// Gives a wrong file the size that it has on another replica. It does nothing if a commit has
+    /// been applied since the database was opened, because each commit sets the size.
+    ///
+    /// Fails with [`VfsError::Removed`] or an IO error.
+    pub fn correct_size(&self, page_count: u32) -> Result<(), VfsError> {
+        let inner = &*self.inner;
+        let _maintenance = lock(&inner.maintenance);
+        inner.require_present()?;
+        let last = self.commit_point();
+        if last.total_frames() > 0 || last.page_count() == page_count {
+            return Ok(());
+        }
+        inner.file.resize(page_count)?;
+        let (epoch, header) = (inner.epoch(), last.header.next_commit(0, page_count));
+        epoch.live.advance(&header, &[]);
+        epoch.committed.advance(&header, &[]);
+        let mut history = lock(&inner.history);
+        history.committed = header;
+        history.forget_uncaptured();
+        Ok(())
+    }
 }
 
 impl FileCheck {
     /// The corrupt pages, in order.
     pub fn damaged(&self) -> &[PageNumber] {
         &self.damaged
+    }
+
+    /// Records the corruption as a statement would that reads these pages. This blocks.
+    pub fn report(&self) {
+        let inner = &*self.pin.database.inner;
+        let mut page = vec![0; inner.page_size.as_usize()];
+        for number in &self.damaged {
+            drop(inner.read_file_page(*number, &mut page));
+        }
     }
 
     /// The first page that was not checked; `None` if the check reached the end.

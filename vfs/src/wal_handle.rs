@@ -21,6 +21,8 @@ use crate::unnamed_file::Owner;
 /// Why a write has failed.
 enum Failure {
     Rejected(Refusal),
+    /// The checksum of a page that the transaction replaces is corrupt.
+    Corrupt,
     Broken,
 }
 
@@ -107,6 +109,7 @@ impl WalHandle {
                 self.activity.refusal.replace(Some(refusal));
                 ffi::SQLITE_FULL
             }
+            Err(Failure::Corrupt) => ffi::SQLITE_IOERR_DATA,
             Err(Failure::Broken) => ffi::SQLITE_IOERR_WRITE,
         }
     }
@@ -127,14 +130,29 @@ impl WalHandle {
                     return Err(Failure::Rejected(Refusal::Stopped));
                 }
                 commits.map_or(Ok(()), |page_count| self.admit_size(index, page_count))?;
-                let Some(slot) = frames.write_page(index, from)? else {
+                let slot = frames.write_page(index, from)?;
+                if let Some(slot) = &slot {
+                    self.before_spill();
+                    frames.note_written(index, slot.write(from)?)?;
+                }
+                let Some(page_count) = commits else {
                     return Ok(());
                 };
-                self.before_spill();
-                frames.note_written(index, slot.write(from)?)?;
-                commits.map_or(Ok(()), |page_count| self.commit(index, page_count))
+                self.note_digest_change(index, page_count)?;
+                slot.map_or(Ok(()), |_| self.commit(index, page_count))
             }
         }
+    }
+
+    /// This is the last moment at which the transaction can wait for the disk, or fail.
+    fn note_digest_change(&self, index: usize, page_count: u32) -> Result<(), Failure> {
+        let last = u32::try_from(index + 1).map_err(|_| Failure::Broken)?;
+        match self.database.digest_change(&self.epoch, last, page_count) {
+            Ok(change) => self.activity.digest_change.set(change),
+            Err(VfsError::DamagedPage { .. }) => return Err(Failure::Corrupt),
+            Err(_) => return Err(Failure::Broken),
+        }
+        Ok(())
     }
 
     /// Checks that the open transaction may end with the frame at `index`, and leave the database

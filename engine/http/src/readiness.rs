@@ -46,7 +46,8 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     if is_impaired(http, &status, Impairment::HangingDisk) {
         return not_ready("[+]store not ready: its disk hangs");
     }
-    if syncs && is_impaired(http, &status, Impairment::MissingFile) {
+    let has = |impairment| is_impaired(http, &status, impairment);
+    if syncs && (has(Impairment::MissingFile) || has(Impairment::WrongFile)) {
         return not_ready("[+]store not ready: see the node's status");
     }
     if !is_ready(http, &status) {

@@ -216,11 +216,14 @@ impl ForcedRecovery {
 
     /// The databases whose files may hold parts of lost entries.
     pub fn torn_databases(&self) -> Vec<&str> {
+        self.torn().map(|it| it.name.as_str()).collect()
+    }
+
+    fn torn(&self) -> impl Iterator<Item = &DatabaseFile> {
         let databases = self.recovered.manifest.databases.iter();
         let torn = databases
             .filter(|database| database.target > self.last() && database.target > database.applied);
-        let torn = torn.filter(|database| self.missing.iter().all(|at| at.id != database.id));
-        torn.map(|database| database.name.as_str()).collect()
+        torn.filter(|database| self.missing.iter().all(|at| at.id != database.id))
     }
 
     /// The databases that will be dropped because they have no file, and where each file belongs.
@@ -341,22 +344,11 @@ impl ForcedRecovery {
     /// 5. Empty entries up to the highest index that a database file may hold or a record header
     ///    reports as committed. No later entry then gets an index that appears to be applied or
     ///    committed already.
+    /// 6. For each torn database, the removal of its digest, which the file cannot match.
     fn write_segment(&self, term: Term, members: &Configuration) -> Result<u64, StorageError> {
         let log = self.directory.log();
         let base = self.recovered.log().base;
         let last = self.last();
-        let targets = self
-            .recovered
-            .manifest
-            .databases
-            .iter()
-            .map(|database| database.target);
-        let ends_from = last.next().next().next();
-        let own = LogIndex(ends_from.prev().0 + (self.ended.len() + self.missing.len()) as u64);
-        let end = targets.max().unwrap_or_default().max(own);
-        // The next recovery treats all entries up to this index as committed, so later entries must
-        // have higher indexes.
-        let end = end.max(self.recovered.log().named_commit);
         let first = if self.recovered.lacks_base() {
             base.index
         } else {
@@ -378,29 +370,43 @@ impl ForcedRecovery {
             commit: self.recovered.log().commit.min(first.prev()),
         };
         let mut bytes = Vec::new();
-        let mut ended = (self.ended.iter()).chain(self.missing.iter().map(|at| &at.id));
-        for index in first.0..=end.0 {
-            let mut entry = Entry {
-                term: if index <= last.0 { base.term } else { term },
-                index: LogIndex(index),
-                kind: EntryKind::Noop,
-                payload: Bytes::new(),
-            };
-            if entry.index == last.next() {
-                entry.kind = EntryKind::Configuration;
-                entry.payload = members.encode();
-            } else if entry.index >= ends_from
-                && let Some(&database) = ended.next()
-            {
-                entry.kind = EntryKind::Data;
-                entry.payload = encode_act(&DatabaseAct::Drop { database });
-            }
+        for entry in self.new_entries(first, term, members) {
             let start = bytes.len();
             bytes.resize(start + record_bytes(entry.payload.len()), 0);
             place.previous_header_crc = encode_record(&place, &entry, &mut bytes[start..]);
         }
         segment::create(&log, place.segment, &bytes)?;
         Ok(place.segment)
+    }
+
+    /// The entries of [`ForcedRecovery::write_segment`], from the index `first` on.
+    fn new_entries(&self, first: LogIndex, term: Term, members: &Configuration) -> Vec<Entry> {
+        let (log, last) = (self.recovered.log(), self.last());
+        let empty = (EntryKind::Noop, Bytes::new());
+        let act = |act| (EntryKind::Data, encode_act(&act));
+        let mut contents = vec![empty.clone(); (last.next().0 - first.0) as usize];
+        contents.extend([(EntryKind::Configuration, members.encode()), empty.clone()]);
+        let ended = (self.ended.iter()).chain(self.missing.iter().map(|at| &at.id));
+        contents.extend(ended.map(|&database| act(DatabaseAct::Drop { database })));
+        // The next recovery treats all entries up to the named commit index as committed, so later
+        // entries must have higher indexes.
+        let targets = self.recovered.manifest.databases.iter().map(|it| it.target);
+        let end = targets.fold(log.named_commit, Ord::max);
+        let count = end.next().0.saturating_sub(first.0) as usize;
+        contents.resize(count.max(contents.len()), empty);
+        if members.format_level() >= FormatLevel::CONTENT_DIGESTS {
+            contents.extend(self.torn().map(|torn| {
+                let (database, digest) = (torn.id, None);
+                act(DatabaseAct::SetDigest { database, digest })
+            }));
+        }
+        let entry = |(index, (kind, payload))| Entry {
+            term: if index <= last.0 { log.base.term } else { term },
+            index: LogIndex(index),
+            kind,
+            payload,
+        };
+        (first.0..).zip(contents).map(entry).collect()
     }
 
     /// The configuration with this node as the only member.

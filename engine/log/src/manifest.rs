@@ -10,21 +10,20 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
+use ringlite_replica::DatabaseFile;
 use ringlite_replica::writes::SavedWrites;
-use ringlite_replica::{DatabaseFile, DatabaseId};
-use ringlite_vfs::PageSize;
 
 use super::{StorageError, redundant_copies};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
-/// The version of a manifest that has a table of writes.
-pub(super) const VERSION: u32 = 3;
+/// The version of a manifest in which a database has a digest.
+pub(super) const VERSION: u32 = 4;
+const VERSION_WITH_WRITES: u32 = 3;
 const VERSION_WITHOUT_WRITES: u32 = 2;
 /// Files are written in whole blocks.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 96;
-const DATABASE_BYTES: usize = 32;
 const CRC_BYTES: usize = 4;
 
 const NAMES: [&str; 2] = ["manifest.a", "manifest.b"];
@@ -84,7 +83,7 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     let configuration = configuration.encode();
     let mut out = Vec::with_capacity(BLOCK_BYTES + writes.len());
     out.put_slice(&MAGIC);
-    out.put_u32_le(version_for(writes));
+    out.put_u32_le(version_for(databases, writes));
     out.put_u32_le(0); // the length, once it is known
     out.put_u64_le(stamp.sequence);
     out.put_u128_le(stamp.cluster);
@@ -99,18 +98,11 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     out.put_bytes(0, HEADER_BYTES - out.len());
     out.put_slice(&configuration);
     for database in databases {
-        let name = database.name.as_bytes();
         assert!(
-            database.applied <= database.target && name.len() <= usize::from(u16::MAX),
+            database.applied <= database.target && database.name.len() <= usize::from(u16::MAX),
             "{database:?} cannot be in a manifest"
         );
-        out.put_u64_le(database.id.0.0);
-        out.put_u64_le(database.applied.0);
-        out.put_u64_le(database.target.0);
-        out.put_u32_le(database.page_size.bytes());
-        out.put_u16_le(name.len() as u16);
-        out.put_u16_le(0);
-        out.put_slice(name);
+        database.encode(&mut out);
     }
     out.put_slice(writes);
     let record_bytes = out.len() + CRC_BYTES;
@@ -120,10 +112,12 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     out
 }
 
-fn version_for(writes: &[u8]) -> u32 {
+/// The lowest version that can hold these, so that older releases can still read it.
+fn version_for(databases: &[DatabaseFile], writes: &[u8]) -> u32 {
     match writes {
+        _ if databases.iter().any(|it| it.digest.is_some()) => VERSION,
         [] => VERSION_WITHOUT_WRITES,
-        _ => VERSION,
+        _ => VERSION_WITH_WRITES,
     }
 }
 
@@ -157,10 +151,10 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
     let installs = header.get_u8();
     let mut databases = Vec::new();
     for _ in 0..count {
-        databases.push(decode_database(&mut rest)?);
+        databases.push(DatabaseFile::decode(&mut rest)?);
     }
     let log = LogStart { base, segment };
-    let is_valid = u32_at(file, 8)? == version_for(rest)
+    let is_valid = u32_at(file, 8)? == version_for(&databases, rest)
         && installs <= 1
         && header.iter().all(|&byte| byte == 0);
     let manifest = Manifest {
@@ -190,7 +184,7 @@ pub fn fuzz(bytes: &[u8]) {
     }
     let record_bytes = record.len() + CRC_BYTES;
     record[..8].copy_from_slice(&MAGIC);
-    let version = VERSION_WITHOUT_WRITES + u32::from(record[8] % 2);
+    let version = VERSION_WITHOUT_WRITES + u32::from(record[8] % 3);
     record[8..12].copy_from_slice(&version.to_le_bytes());
     record[12..16].copy_from_slice(&(record_bytes as u32).to_le_bytes());
     let crc = crc32fast::hash(&record);
@@ -198,24 +192,6 @@ pub fn fuzz(bytes: &[u8]) {
     if let Some((stamp, manifest)) = decode(&record) {
         assert_eq!(decode(&encode(&stamp, &manifest)), Some((stamp, manifest)));
     }
-}
-
-fn decode_database(rest: &mut &[u8]) -> Option<DatabaseFile> {
-    let (mut fixed, names) = rest.split_at_checked(DATABASE_BYTES)?;
-    let id = DatabaseId(LogIndex(fixed.get_u64_le()));
-    let (applied, target) = (LogIndex(fixed.get_u64_le()), LogIndex(fixed.get_u64_le()));
-    let page_size = PageSize::new(fixed.get_u32_le()).ok()?;
-    let name_bytes = fixed.get_u16_le();
-    let is_valid = fixed.get_u16_le() == 0 && applied <= target;
-    let (name, remaining) = names.split_at_checked(usize::from(name_bytes))?;
-    *rest = remaining;
-    is_valid.then_some(DatabaseFile {
-        id,
-        name: String::from_utf8(name.to_vec()).ok()?,
-        page_size,
-        applied,
-        target,
-    })
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {

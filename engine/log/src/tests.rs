@@ -151,6 +151,7 @@ pub(super) fn database(id: u64, name: &str, (applied, target): (u64, u64)) -> Da
         page_size: PageSize::DEFAULT,
         applied: LogIndex(applied),
         target: LogIndex(target),
+        digest: None,
     }
 }
 

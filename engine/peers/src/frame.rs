@@ -17,6 +17,10 @@
 //! a node with corrupt pages                another node
 //!   AskPages                       ->
 //!                                  <-     Pages                     (or Refused)
+//!
+//! a node with a wrong file                 another node
+//!   AskChecksums                   ->
+//!                                  <-     Checksums                 (or Refused)
 //! ```
 
 pub mod delta;
@@ -119,6 +123,24 @@ pub enum Frame {
     },
     /// The next bytes of a file, for a member that sends hashes.
     Delta(Delta),
+    /// Requests the checksums of consecutive pages of a database. From format level 10 on.
+    AskChecksums {
+        /// The database's id.
+        database: DatabaseId,
+        /// The checksums must be as of this index or a later one.
+        index_min: LogIndex,
+        /// The first page, from 1.
+        first: u32,
+    },
+    /// The response to [`Frame::AskChecksums`].
+    Checksums {
+        /// The index as of which they were read.
+        applied: LogIndex,
+        /// The size of the database then, in pages.
+        page_count: u32,
+        /// The CRC-32 of as many pages as the node has chosen; none if the database is shorter.
+        checksums: Vec<u32>,
+    },
 }
 
 /// Why bytes are not a valid frame.
@@ -164,11 +186,7 @@ impl Frame {
                 out.put_u64_le(*bytes);
             }
             Frame::FileGone { file } => out.put_u32_le(*file),
-            Frame::End { targets } => {
-                for target in targets {
-                    out.put_u64_le(target.0);
-                }
-            }
+            Frame::End { targets } => out.extend(targets.iter().flat_map(|it| it.0.to_le_bytes())),
             Frame::Resume(at) | Frame::Compare(at) => put_position(&mut out, *at),
             Frame::Hashes {
                 at,
@@ -186,18 +204,30 @@ impl Frame {
                 database,
                 index_min,
                 numbers,
-            } => {
-                out.put_u64_le(database.0.0);
-                out.put_u64_le(index_min.0);
-                for number in numbers {
-                    out.put_u32_le(number.0);
-                }
-            }
+            } => put_words(
+                &mut out,
+                &[database.0.0, index_min.0],
+                numbers.iter().map(|it| it.0),
+            ),
             Frame::Pages {
                 applied,
                 page_size,
                 pages,
             } => put_pages(&mut out, *applied, *page_size, pages),
+            Frame::AskChecksums {
+                database,
+                index_min,
+                first,
+            } => put_words(&mut out, &[database.0.0, index_min.0], [*first]),
+            Frame::Checksums {
+                applied,
+                page_count,
+                checksums,
+            } => put_words(
+                &mut out,
+                &[applied.0],
+                [*page_count].iter().chain(checksums).copied(),
+            ),
         }
         finish(&mut out);
         out
@@ -219,6 +249,8 @@ impl Frame {
             Frame::Compare(_) => 12,
             Frame::Hashes { .. } => 13,
             Frame::Delta(_) => 14,
+            Frame::AskChecksums { .. } => 15,
+            Frame::Checksums { .. } => 16,
         }
     }
 
@@ -325,26 +357,44 @@ fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameErro
                 reason: String::from_utf8_lossy(&reason).into_owned(),
             }
         }
-        10 => {
-            let database = DatabaseId(LogIndex(body.try_get_u64_le().ok()?));
-            let index_min = LogIndex(body.try_get_u64_le().ok()?);
-            let mut numbers = Vec::with_capacity(body.len() / 4);
-            while !body.is_empty() {
-                numbers.push(PageNumber(body.try_get_u32_le().ok()?));
-            }
-            Frame::AskPages {
-                database,
-                index_min,
-                numbers,
-            }
-        }
+        10 => Frame::AskPages {
+            database: DatabaseId(LogIndex(body.try_get_u64_le().ok()?)),
+            index_min: LogIndex(body.try_get_u64_le().ok()?),
+            numbers: take_numbers(&mut body)?
+                .into_iter()
+                .map(PageNumber)
+                .collect(),
+        },
         11 => take_pages(&mut body)?,
         12 => Frame::Compare(take_position(&mut body)?),
         13 => take_hashes(&mut body)?,
         14 => Frame::Delta(take_delta(&mut body)?),
+        15 => Frame::AskChecksums {
+            database: DatabaseId(LogIndex(body.try_get_u64_le().ok()?)),
+            index_min: LogIndex(body.try_get_u64_le().ok()?),
+            first: body.try_get_u32_le().ok().filter(|first| *first > 0)?,
+        },
+        16 => Frame::Checksums {
+            applied: LogIndex(body.try_get_u64_le().ok()?),
+            page_count: body.try_get_u32_le().ok().filter(|count| *count > 0)?,
+            checksums: take_numbers(&mut body)?,
+        },
         _ => return Some(Err(FrameError::Unknown)),
     };
     body.is_empty().then_some(Ok(frame))
+}
+
+/// Appends fields of 8 bytes, and then numbers of 4 bytes.
+fn put_words(out: &mut Vec<u8>, fields: &[u64], numbers: impl IntoIterator<Item = u32>) {
+    out.extend(fields.iter().flat_map(|field| field.to_le_bytes()));
+    out.extend(numbers.into_iter().flat_map(u32::to_le_bytes));
+}
+
+/// Takes the rest of a body as numbers of 4 bytes.
+fn take_numbers(body: &mut Bytes) -> Option<Vec<u32>> {
+    let rest = body.split_off(0);
+    let (numbers, partial) = rest.as_chunks();
+    (partial.is_empty()).then(|| numbers.iter().copied().map(u32::from_le_bytes).collect())
 }
 
 fn put_pages(out: &mut Vec<u8>, applied: LogIndex, size: PageSize, pages: &[(PageNumber, Bytes)]) {
@@ -439,13 +489,7 @@ pub fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
     out.put_u32_le(head.databases.len() as u32);
     out.put_slice(&configuration);
     for database in &head.databases {
-        out.put_u64_le(database.id.0.0);
-        out.put_u64_le(database.applied.0);
-        out.put_u64_le(database.target.0);
-        out.put_u32_le(database.page_size.bytes());
-        out.put_u16_le(database.name.len() as u16);
-        out.put_u16_le(0);
-        out.put_slice(database.name.as_bytes());
+        database.encode(out);
     }
     out.put_slice(head.writes.as_bytes());
 }
@@ -489,23 +533,9 @@ pub fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
 }
 
 fn take_database(body: &mut Bytes) -> Option<DatabaseFile> {
-    let id = DatabaseId(LogIndex(body.try_get_u64_le().ok()?));
-    let applied = LogIndex(body.try_get_u64_le().ok()?);
-    let target = LogIndex(body.try_get_u64_le().ok()?);
-    let page_size = PageSize::new(body.try_get_u32_le().ok()?).ok()?;
-    let name_bytes = body.try_get_u16_le().ok()?;
-    let zero = body.try_get_u16_le().ok()?;
-    let name = take(body, usize::from(name_bytes))?;
-    let name = String::from_utf8(name.into()).ok()?;
-    validate_database_name(&name).ok()?;
-    let is_valid = zero == 0 && applied <= target && target <= LogIndex::MAX;
-    is_valid.then_some(DatabaseFile {
-        id,
-        name,
-        page_size,
-        applied,
-        target,
-    })
+    let database = DatabaseFile::decode(body)?;
+    validate_database_name(&database.name).ok()?;
+    (database.target <= LogIndex::MAX).then_some(database)
 }
 
 fn take(body: &mut Bytes, bytes: usize) -> Option<Bytes> {

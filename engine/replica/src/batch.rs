@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ringlite_raft::EntryKind;
-use ringlite_vfs::{Capture, CommitNote, CommitPoint, Page, PageNumber};
+use ringlite_vfs::{Capture, CommitNote, CommitPoint, ContentDigest, Page, PageNumber};
 
 use crate::DatabaseId;
-use crate::payload::{DatabaseChange, encode_ahead, encode_changes};
+use crate::payload::{DatabaseChange, DigestStep, encode_ahead, encode_changes};
 use crate::writes::{Owner, Records};
 
 /// A chunk of a large transaction is this many times smaller than a part, because a commit in
@@ -28,6 +28,7 @@ struct PendingChange {
     page_bytes: usize,
     page_count: u32,
     end: CommitPoint,
+    digest_change: ContentDigest,
     /// The records of the tagged writes among those transactions.
     records: Records,
 }
@@ -39,6 +40,7 @@ impl PendingChange {
             pages,
             page_count,
             commit_point,
+            digest_change,
             ..
         } = capture;
         if page_count < self.page_count {
@@ -56,6 +58,7 @@ impl PendingChange {
         }
         self.page_count = page_count;
         self.end = commit_point;
+        self.digest_change += digest_change;
     }
 
     /// Takes out about `bytes_max` bytes of pages.
@@ -73,9 +76,13 @@ impl PendingChange {
             database,
             page_count: self.page_count,
             pages,
+            digests: None,
         }
     }
 }
+
+/// The digest of a database after the entries that are in the log.
+pub(crate) type LoggedDigest<'a> = &'a dyn Fn(DatabaseId) -> Option<ContentDigest>;
 
 /// Transactions that will become one or more entries.
 #[derive(Debug, Default)]
@@ -96,8 +103,8 @@ pub(crate) struct SealedBatch {
     pub(crate) parts: Vec<(EntryKind, Bytes)>,
     /// The chunks in the first entry, which belong to transactions that continue in later ones.
     pub(crate) ahead: Vec<DatabaseChange>,
-    /// The state of each database after it.
-    pub(crate) ends: Vec<(DatabaseId, CommitPoint)>,
+    /// The state of each database after it, and the change of its digest.
+    pub(crate) ends: Vec<(DatabaseId, CommitPoint, ContentDigest)>,
     /// Bytes of pages in it.
     pub(crate) page_bytes: usize,
     /// The write records that belong in its last entry.
@@ -151,6 +158,7 @@ impl Batch {
             page_bytes: 0,
             page_count: capture.page_count,
             end: capture.commit_point,
+            digest_change: ContentDigest::default(),
             records: Records::default(),
         });
         change.records.append(records);
@@ -178,7 +186,7 @@ impl Batch {
     }
 
     /// Takes out the whole batch as one run of entries, each of at most about `part_bytes`.
-    pub(crate) fn seal_all(&mut self, part_bytes: usize) -> SealedBatch {
+    pub(crate) fn seal_all(&mut self, part_bytes: usize, logged: LoggedDigest<'_>) -> SealedBatch {
         let Self { changes, large, .. } = std::mem::take(self);
         let mut all = BTreeMap::from_iter(large);
         for (database, newer) in changes {
@@ -192,19 +200,25 @@ impl Batch {
                         commit_point: newer.end,
                         follows_sent: false,
                         notes: Vec::new(),
+                        digest_change: newer.digest_change,
                     });
                 }
             }
         }
-        seal(all, Vec::new(), part_bytes)
+        seal(all, Vec::new(), part_bytes, logged)
     }
 
     /// Takes out the changes that should enter the log next, if any: one chunk of the transactions
     /// larger than `part_bytes`, unless `is_window_full`, and all others that need not wait for
     /// those.
-    pub(crate) fn seal_next(&mut self, part_bytes: usize, is_window_full: bool) -> SealedBatch {
+    pub(crate) fn seal_next(
+        &mut self,
+        part_bytes: usize,
+        is_window_full: bool,
+        logged: LoggedDigest<'_>,
+    ) -> SealedBatch {
         if self.is_joint {
-            return self.seal_all(part_bytes);
+            return self.seal_all(part_bytes, logged);
         }
         let waits = |database: &DatabaseId| self.large.iter().any(|(at, _)| at == database);
         let ready = self.changes.extract_if(.., |database, _| !waits(database));
@@ -224,7 +238,7 @@ impl Batch {
             left -= next.page_bytes;
             ready.extend(self.large.pop_front());
         }
-        seal(ready, ahead, part_bytes)
+        seal(ready, ahead, part_bytes, logged)
     }
 
     /// Discards the batch after a loss of leadership. Returns the databases that it changed.
@@ -238,6 +252,7 @@ fn seal(
     whole: BTreeMap<DatabaseId, PendingChange>,
     ahead: Vec<DatabaseChange>,
     part_bytes: usize,
+    logged: LoggedDigest<'_>,
 ) -> SealedBatch {
     let mut ends = Vec::with_capacity(whole.len());
     let mut page_bytes = 0;
@@ -245,13 +260,17 @@ fn seal(
     let whole: Vec<_> = whole
         .into_iter()
         .map(|(database, change)| {
-            ends.push((database, change.end));
+            ends.push((database, change.end, change.digest_change));
             page_bytes += change.page_bytes;
             records.append(change.records);
             DatabaseChange {
                 database,
                 page_count: change.page_count,
                 pages: change.pages.into_iter().collect(),
+                digests: logged(database).map(|before| DigestStep {
+                    before,
+                    after: before + change.digest_change,
+                }),
             }
         })
         .collect();

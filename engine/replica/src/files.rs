@@ -1,7 +1,8 @@
 //! Descriptions of database files and snapshots, which the replica exchanges with storage.
 
+use bytes::{Buf, BufMut as _};
 use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
-use ringlite_vfs::{DATABASE_FILE_SUFFIXES, PageSize};
+use ringlite_vfs::{ContentDigest, DATABASE_FILE_SUFFIXES, PageSize};
 
 use crate::DatabaseId;
 use crate::writes::SavedWrites;
@@ -20,6 +21,47 @@ pub struct DatabaseFile {
     /// No entry above this index was written to the file. It is at least `applied`. If it is
     /// greater, the file is consistent only once everything up to here is applied.
     pub target: LogIndex,
+    /// The log's digest of the database as of `applied`, if it has one.
+    pub digest: Option<ContentDigest>,
+}
+
+impl DatabaseFile {
+    /// Appends its record, which is the same in a manifest and in a snapshot's head.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let name = self.name.as_bytes();
+        out.put_u64_le(self.id.0.0);
+        out.put_u64_le(self.applied.0);
+        out.put_u64_le(self.target.0);
+        out.put_u32_le(self.page_size.bytes());
+        out.put_u16_le(name.len() as u16);
+        out.put_u16_le(self.digest.is_some().into());
+        out.put_slice(name);
+        out.extend(self.digest.iter().flat_map(|digest| digest.0.to_le_bytes()));
+    }
+
+    /// Takes a record from the start of `from`; `None` if it is invalid.
+    pub fn decode(from: &mut impl Buf) -> Option<Self> {
+        let id = DatabaseId(LogIndex(from.try_get_u64_le().ok()?));
+        let applied = LogIndex(from.try_get_u64_le().ok()?);
+        let target = LogIndex(from.try_get_u64_le().ok()?);
+        let page_size = PageSize::new(from.try_get_u32_le().ok()?).ok()?;
+        let mut name = vec![0; from.try_get_u16_le().ok()?.into()];
+        let has_digest = from.try_get_u16_le().ok()?;
+        from.try_copy_to_slice(&mut name).ok()?;
+        let digest = match has_digest {
+            0 => None,
+            1 => Some(ContentDigest(from.try_get_u64_le().ok()?)),
+            _ => return None,
+        };
+        (applied <= target).then_some(Self {
+            id,
+            name: String::from_utf8(name).ok()?,
+            page_size,
+            applied,
+            target,
+            digest,
+        })
+    }
 }
 
 /// The metadata of a snapshot.

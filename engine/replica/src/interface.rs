@@ -8,7 +8,9 @@ use ringlite_raft::{
     Configuration, Entry, EntryId, FormatLevel, HardState, IoId, LogIndex, Message, NodeId, Role,
     Term,
 };
-use ringlite_vfs::{Capture, CommitPoint, GrowthLimit, Page, PageNumber, PageSize, Verdict};
+use ringlite_vfs::{
+    Capture, CommitPoint, ContentDigest, GrowthLimit, Page, PageNumber, PageSize, Verdict,
+};
 
 use crate::DatabaseId;
 use crate::Error;
@@ -144,7 +146,7 @@ pub enum Input {
     /// [`Effect::ReadBases`] is done.
     BasesRead(Bases),
     /// A database was opened by [`DatabaseEffect::Open`], [`DatabaseEffect::Create`] or
-    /// [`DatabaseEffect::FinishRestore`].
+    /// [`DatabaseEffect::FinishRestore`], or a repair has created or resized its wrong file.
     Opened {
         /// The database.
         database: DatabaseId,
@@ -152,6 +154,23 @@ pub enum Input {
         page_size: PageSize,
         /// Its state.
         commit_point: CommitPoint,
+    },
+    /// [`DatabaseEffect::ComputeDigest`] is done.
+    DigestComputed {
+        /// The database.
+        database: DatabaseId,
+        /// As in the effect.
+        survey: Option<LogIndex>,
+        /// The digest; `None` if the checksums cannot be read.
+        digest: Option<ContentDigest>,
+        /// Whether the checksums were missing when the file was opened.
+        has_rebuilt_checksums: bool,
+    },
+    /// All pages of a [wrong file](crate::WrongFile) were compared with another member's, and
+    /// those that differed are durably replaced. The file is checked again.
+    Repaired {
+        /// The database.
+        database: DatabaseId,
     },
     /// This node's disk has failed a [`DatabaseEffect::WriteRestore`].
     RestoreFailed {
@@ -479,6 +498,23 @@ pub enum DatabaseEffect {
         name: String,
         /// The size of its pages.
         page_size: PageSize,
+    },
+    /// Compute the content digest of a database, and respond with [`Input::DigestComputed`].
+    ComputeDigest {
+        /// The database.
+        database: DatabaseId,
+        /// Its state; `None` for the newest.
+        at: Option<CommitPoint>,
+        /// The entry that requests the digest; `None` for a check of the file.
+        survey: Option<LogIndex>,
+    },
+    /// A database's file was checked against the log. If it is wrong, end all connections to it,
+    /// and respond with [`Input::RolledBack`].
+    FileChecked {
+        /// The database.
+        database: DatabaseId,
+        /// Whether it may be read.
+        is_right: bool,
     },
     /// Create the temporary file of a restore.
     BeginRestore {

@@ -12,7 +12,7 @@
 //! | `clients/` | sessions, write locks, and the gate that releases responses |
 //! | [`deltas`] | entries on the wire as differences to earlier page images |
 //! | `members/` | membership, roles, leadership transfer, full disks |
-//! | `databases/` | the catalogue, creating and dropping, restores, checkpoints, snapshots |
+//! | `databases/` | the catalogue, restores, checkpoints, snapshots, digests |
 //! | `speculation.rs` | transactions that SQLite has committed on the leader, and Raft has not |
 //! | [`writes`] | write ids, and the replicated table that makes retries safe |
 //! | `context/` | the state that all parts share: configuration, Raft, time, the effect queue |
@@ -61,7 +61,10 @@ pub mod writes;
 pub use cluster_settings::{ClusterSettings, RoleTargets};
 pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, TICK_MS, WAL_BYTES_DEFAULT, ticks_to_ms};
 pub use database_id::DatabaseId;
-pub use databases::{CheckpointPace, DIGESTS_WAITING_MAX, DatabaseStatus, RESTORE_CHUNK_BYTES_MAX};
+pub use databases::{
+    CheckpointPace, DIGESTS_WAITING_MAX, DatabaseStatus, DigestReport, RESTORE_CHUNK_BYTES_MAX,
+    WrongFile,
+};
 pub use disk_space::DiskSpace;
 pub use driver::{Driver, Step};
 pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};

@@ -7,7 +7,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringlite_raft::{EntryKind, LogIndex};
-use ringlite_vfs::{Page, PageNumber, PageSize};
+use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
 use crate::DatabaseId;
 
@@ -25,6 +25,9 @@ const TAG_ABORT_RESTORE: u8 = 7;
 const TAG_PAGES_AHEAD: u8 = 8;
 const TAG_DISCARD_AHEAD: u8 = 9;
 const TAG_WRITES: u8 = 10;
+const TAG_PAGES_WITH_DIGESTS: u8 = 11;
+const TAG_REQUEST_DIGEST: u8 = 12;
+const TAG_SET_DIGEST: u8 = 13;
 const SECTION_HEADER_BYTES: usize = 8;
 
 const IMAGE_RAW: u8 = 0;
@@ -41,6 +44,34 @@ pub struct DatabaseChange {
     pub page_count: u32,
     /// The changed pages, by ascending page number.
     pub pages: Vec<(PageNumber, Page)>,
+    /// From format level 10, if the database has a digest. A chunk has none.
+    pub digests: Option<DigestStep>,
+}
+
+/// The content digest of a database before and after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DigestStep {
+    /// Before it.
+    pub before: ContentDigest,
+    /// After it.
+    pub after: ContentDigest,
+}
+
+impl DigestStep {
+    pub(crate) const BYTES: usize = 16;
+
+    pub(crate) fn put(self, out: &mut impl BufMut) {
+        out.put_u64_le(self.before.0);
+        out.put_u64_le(self.after.0);
+    }
+
+    /// `bytes` has [`DigestStep::BYTES`].
+    pub(crate) fn of(mut bytes: &[u8]) -> Self {
+        Self {
+            before: ContentDigest(bytes.get_u64_le()),
+            after: ContentDigest(bytes.get_u64_le()),
+        }
+    }
 }
 
 /// A restore's identity: the index of the entry that began it.
@@ -91,6 +122,18 @@ pub enum DatabaseAct {
     AbortRestore {
         /// The restore.
         restore: RestoreId,
+    },
+    /// Has each member report the digest of its copy to the leader. From format level 10 on.
+    RequestDigest {
+        /// The database.
+        database: DatabaseId,
+    },
+    /// Sets the digest that every copy of a database must have. From format level 10 on.
+    SetDigest {
+        /// The database.
+        database: DatabaseId,
+        /// `None` accepts any copy.
+        digest: Option<ContentDigest>,
     },
 }
 
@@ -177,6 +220,15 @@ pub fn encode_act(act: &DatabaseAct) -> Bytes {
             out.put_u64_le(restore.0.0);
             TAG_ABORT_RESTORE
         }
+        DatabaseAct::RequestDigest { database } => {
+            out.put_u64_le(database.0.0);
+            TAG_REQUEST_DIGEST
+        }
+        DatabaseAct::SetDigest { database, digest } => {
+            out.put_u64_le(database.0.0);
+            out.extend(digest.iter().flat_map(|digest| digest.0.to_le_bytes()));
+            TAG_SET_DIGEST
+        }
     };
     let body_bytes = (out.len() - SECTION_HEADER_BYTES) as u32;
     out[4..SECTION_HEADER_BYTES].copy_from_slice(&body_bytes.to_le_bytes());
@@ -200,12 +252,12 @@ pub fn encode_changes(changes: &[DatabaseChange], part_bytes: usize) -> Vec<(Ent
     let mut parts = Vec::new();
     let mut out = BytesMut::with_capacity(first_part_capacity(changes, part_bytes));
     for change in changes {
-        let mut section = open_pages(&mut out, change);
+        let mut section = open_pages(&mut out, TAG_PAGES, change);
         for (number, page) in &change.pages {
             if out.len() >= part_bytes {
                 close_pages(&mut out, &section);
                 parts.push((EntryKind::DataPart, out.split().freeze()));
-                section = open_pages(&mut out, change);
+                section = open_pages(&mut out, TAG_PAGES, change);
             }
             put_page(&mut out, *number, page);
             section.pages += 1;
@@ -247,8 +299,7 @@ fn encode_tagged<'a>(changes: impl Iterator<Item = (u8, &'a DatabaseChange)> + C
     let capacity = first_part_capacity(changes.clone().map(|(_, change)| change), usize::MAX);
     let mut out = BytesMut::with_capacity(capacity);
     for (tag, change) in changes {
-        let mut section = open_pages(&mut out, change);
-        out[section.start] = tag;
+        let mut section = open_pages(&mut out, tag, change);
         for (number, page) in &change.pages {
             put_page(&mut out, *number, page);
             section.pages += 1;
@@ -274,7 +325,7 @@ fn first_part_capacity<'a>(
     let section_bytes = |change: &DatabaseChange| {
         let pages = change.pages.iter().map(|(_, page)| page.len() + 16);
         // With space for a few write records.
-        pages.sum::<usize>() + 96
+        pages.sum::<usize>() + 96 + DigestStep::BYTES
     };
     let bytes: usize = changes.into_iter().map(section_bytes).sum();
     bytes.min(part_bytes.saturating_add(128 << 10))
@@ -285,12 +336,16 @@ struct OpenSection {
     pages: u32,
 }
 
-fn open_pages(out: &mut BytesMut, change: &DatabaseChange) -> OpenSection {
+fn open_pages(out: &mut BytesMut, tag: u8, change: &DatabaseChange) -> OpenSection {
     let start = out.len();
-    put_section_header(out, TAG_PAGES, 0);
+    let digests = change.digests.filter(|_| tag == TAG_PAGES);
+    put_section_header(out, digests.map_or(tag, |_| TAG_PAGES_WITH_DIGESTS), 0);
     out.put_u64_le(change.database.0.0);
     out.put_u32_le(change.page_count);
     out.put_u32_le(0);
+    if let Some(digests) = digests {
+        digests.put(out);
+    }
     OpenSection { start, pages: 0 }
 }
 
@@ -356,8 +411,8 @@ pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
         let mut lengths = &header[4..];
         let mut body = take(&mut payload, lengths.get_u32_le() as usize, "a section")?;
         sections.push(match tag {
-            TAG_PAGES => Section::Pages(decode_pages(&mut body)?),
-            TAG_PAGES_AHEAD => Section::PagesAhead(decode_pages(&mut body)?),
+            TAG_PAGES | TAG_PAGES_WITH_DIGESTS => Section::Pages(decode_pages(tag, &mut body)?),
+            TAG_PAGES_AHEAD => Section::PagesAhead(decode_pages(tag, &mut body)?),
             TAG_DISCARD_AHEAD => match body.try_into() {
                 Ok(id) => Section::DiscardAhead(DatabaseId(LogIndex(u64::from_le_bytes(id)))),
                 Err(_) => return Err(PayloadError::BadField("section length")),
@@ -417,6 +472,16 @@ fn decode_act(tag: u8, mut body: &[u8]) -> Result<DatabaseAct, PayloadError> {
         TAG_ABORT_RESTORE => DatabaseAct::AbortRestore {
             restore: RestoreId(take_index(body, "a restore id")?),
         },
+        TAG_REQUEST_DIGEST => DatabaseAct::RequestDigest {
+            database: DatabaseId(take_index(body, "a database id")?),
+        },
+        TAG_SET_DIGEST => DatabaseAct::SetDigest {
+            database: DatabaseId(take_index(body, "a database id")?),
+            digest: match body.is_empty() {
+                true => None,
+                false => Some(ContentDigest(take_u64(body, "a digest")?)),
+            },
+        },
         unknown => return Err(PayloadError::UnknownSection(unknown)),
     };
     if !body.is_empty() {
@@ -432,10 +497,14 @@ fn take_name(body: &mut &[u8]) -> Result<String, PayloadError> {
         .map_err(|_| PayloadError::BadField("database name"))
 }
 
-fn decode_pages(body: &mut &[u8]) -> Result<DatabaseChange, PayloadError> {
+fn decode_pages(tag: u8, body: &mut &[u8]) -> Result<DatabaseChange, PayloadError> {
     let database = DatabaseId(take_index(body, "a database id")?);
     let page_count = take_u32(body, "a database size")?;
     let count = take_u32(body, "a page count")?;
+    let digests = match tag {
+        TAG_PAGES_WITH_DIGESTS => Some(DigestStep::of(take(body, DigestStep::BYTES, "digests")?)),
+        _ => None,
+    };
     let mut pages = Vec::with_capacity((count as usize).min(PART_BYTES / 512));
     for _ in 0..count {
         pages.push(decode_page(body)?);
@@ -447,6 +516,7 @@ fn decode_pages(body: &mut &[u8]) -> Result<DatabaseChange, PayloadError> {
         database,
         page_count,
         pages,
+        digests,
     })
 }
 
@@ -501,219 +571,4 @@ fn take_index(from: &mut &[u8], what: &'static str) -> Result<LogIndex, PayloadE
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    fn page() -> impl Strategy<Value = Vec<u8>> {
-        (0usize..4096, 0usize..4096, any::<u8>()).prop_map(|(a, b, fill)| {
-            let mut page = vec![fill; 4096];
-            page[a.min(b)..a.max(b)].fill(0);
-            page
-        })
-    }
-
-    fn change() -> impl Strategy<Value = DatabaseChange> {
-        (
-            any::<u64>(),
-            any::<u32>(),
-            prop::collection::vec(page(), 0..6),
-        )
-            .prop_map(|(database, page_count, pages)| DatabaseChange {
-                database: DatabaseId(LogIndex(database)),
-                page_count,
-                pages: (1..)
-                    .map(PageNumber)
-                    .zip(pages.iter().map(|page| Page::from(page.as_slice())))
-                    .collect(),
-            })
-    }
-
-    proptest! {
-        #[test]
-        fn changes_survive_the_codec(changes in prop::collection::vec(change(), 1..3)) {
-            let parts = encode_changes(&changes, PART_BYTES);
-            prop_assert_eq!(parts.len(), 1);
-            let decoded = decode(&parts[0].1).unwrap();
-            let expected: Vec<_> = changes.into_iter().map(Section::Pages).collect();
-            prop_assert_eq!(decoded, expected);
-        }
-
-        #[test]
-        fn chunks_are_decoded_as_chunks(changes in prop::collection::vec(change(), 1..3)) {
-            let decoded = decode(&encode_ahead(&changes)).unwrap();
-            let expected: Vec<_> = changes.into_iter().map(Section::PagesAhead).collect();
-            prop_assert_eq!(decoded, expected);
-        }
-
-        #[test]
-        fn a_discard_is_laid_out_as_documented(id in any::<u64>(), cut in 1usize..16) {
-            let database = DatabaseId(LogIndex(id));
-            let payload = encode_discard(database);
-            prop_assert_eq!(&payload[..], [[9, 0, 0, 0, 8, 0, 0, 0], id.to_le_bytes()].concat());
-            prop_assert_eq!(decode(&payload).unwrap(), [Section::DiscardAhead(database)]);
-            prop_assert!(decode(&payload[..cut]).is_err());
-        }
-
-        #[test]
-        fn random_bytes_never_panic(
-            bytes in prop::collection::vec(any::<u8>(), 0..300),
-        ) {
-            let _ = decode(&bytes);
-        }
-
-        #[test]
-        fn a_changed_byte_never_panics(
-            change in change(),
-            at in any::<prop::sample::Index>(),
-            to in any::<u8>(),
-        ) {
-            let mut bytes = encode_changes(&[change], PART_BYTES)[0].1.to_vec();
-            let at = at.index(bytes.len());
-            bytes[at] = to;
-            let _ = decode(&bytes);
-        }
-    }
-
-    #[test]
-    fn a_long_change_is_a_run_of_parts_that_join_to_it() {
-        let page = Page::from([7u8; 4096].as_slice());
-        let change = DatabaseChange {
-            database: DatabaseId(LogIndex(3)),
-            page_count: 600,
-            pages: (1..=600).map(|n| (PageNumber(n), page.clone())).collect(),
-        };
-        let parts = encode_changes(std::slice::from_ref(&change), PART_BYTES);
-        assert_eq!(parts.len(), 3);
-        let kinds: Vec<_> = parts.iter().map(|part| part.0).collect();
-        assert_eq!(
-            kinds,
-            [EntryKind::DataPart, EntryKind::DataPart, EntryKind::Data]
-        );
-        let mut joined = Vec::new();
-        for (_, payload) in &parts {
-            for section in decode(payload).unwrap() {
-                let Section::Pages(part) = section else {
-                    panic!("only pages were encoded")
-                };
-                assert_eq!(part.page_count, 600);
-                joined.extend(part.pages);
-            }
-        }
-        assert_eq!(joined, change.pages);
-    }
-
-    fn act() -> impl Strategy<Value = DatabaseAct> {
-        let id = || (1u64..).prop_map(LogIndex);
-        let name = || "[a-zA-Z0-9._-]{1,40}";
-        let page_size = (9u32..=16).prop_map(|power| PageSize::new(1 << power).unwrap());
-        let replaces = prop::option::of(id().prop_map(DatabaseId));
-        let bytes = prop::collection::vec(any::<u8>(), 0..2000).prop_map(Bytes::from);
-        prop_oneof![
-            (name(), page_size)
-                .prop_map(|(name, page_size)| DatabaseAct::Create { name, page_size }),
-            id().prop_map(|id| DatabaseAct::Drop {
-                database: DatabaseId(id)
-            }),
-            any::<u64>().prop_map(|file_bytes| DatabaseAct::BeginRestore { file_bytes }),
-            (id(), any::<u64>(), bytes).prop_map(|(id, offset, bytes)| {
-                let restore = RestoreId(id);
-                DatabaseAct::RestoreChunk {
-                    restore,
-                    offset,
-                    bytes,
-                }
-            }),
-            (id(), replaces, name()).prop_map(|(id, replaces, name)| {
-                let restore = RestoreId(id);
-                DatabaseAct::FinishRestore {
-                    restore,
-                    replaces,
-                    name,
-                }
-            }),
-            id().prop_map(|id| DatabaseAct::AbortRestore {
-                restore: RestoreId(id)
-            }),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn an_act_survives_the_codec_and_a_truncated_one_is_rejected(
-            act in act(),
-            cut in any::<prop::sample::Index>(),
-        ) {
-            let payload = encode_act(&act);
-            let decoded = decode(&payload).unwrap();
-            prop_assert_eq!(decoded, [Section::Act(act)]);
-            let cut = 1 + cut.index(payload.len() - 1);
-            prop_assert!(decode(&payload[..cut]).is_err());
-        }
-    }
-
-    /// If this fails, the format has changed.
-    #[test]
-    fn acts_are_laid_out_as_documented() {
-        let check = |act: DatabaseAct, expected: &[u8]| {
-            assert_eq!(encode_act(&act)[..], *expected, "{act:?}");
-        };
-        let restore = RestoreId(LogIndex(0x0102));
-        let name = || "ab".to_owned();
-        check(
-            DatabaseAct::Create {
-                name: name(),
-                page_size: PageSize::DEFAULT,
-            },
-            &[1, 0, 0, 0, 6, 0, 0, 0, 0, 16, 0, 0, b'a', b'b'],
-        );
-        check(
-            DatabaseAct::Drop {
-                database: DatabaseId(LogIndex(9)),
-            },
-            &[3, 0, 0, 0, 8, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0],
-        );
-        check(
-            DatabaseAct::BeginRestore { file_bytes: 8192 },
-            &[4, 0, 0, 0, 8, 0, 0, 0, 0, 32, 0, 0, 0, 0, 0, 0],
-        );
-        check(
-            DatabaseAct::RestoreChunk {
-                restore,
-                offset: 3,
-                bytes: Bytes::from_static(b"xyz"),
-            },
-            &[
-                5, 0, 0, 0, 19, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, b'x',
-                b'y', b'z',
-            ],
-        );
-        check(
-            DatabaseAct::FinishRestore {
-                restore,
-                replaces: None,
-                name: name(),
-            },
-            &[
-                6, 0, 0, 0, 18, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, b'a', b'b',
-            ],
-        );
-        check(
-            DatabaseAct::AbortRestore { restore },
-            &[7, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0],
-        );
-    }
-
-    #[test]
-    fn a_one_row_page_fits_one_block_of_the_log() {
-        let mut page = vec![0u8; 4096];
-        page[..110].fill(1);
-        page[3900..].fill(2);
-        let change = DatabaseChange {
-            database: DatabaseId(LogIndex(1)),
-            page_count: 2,
-            pages: vec![(PageNumber(2), Page::from(page.as_slice()))],
-        };
-        assert!(encode_changes(&[change], PART_BYTES)[0].1.len() < 500);
-    }
-}
+mod tests;

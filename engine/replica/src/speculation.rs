@@ -7,7 +7,7 @@ use ringlite_raft::LogIndex;
 use ringlite_vfs::Capture;
 
 use crate::DatabaseId;
-use crate::batch::{Batch, SealedBatch};
+use crate::batch::{Batch, LoggedDigest, SealedBatch};
 use crate::payload::DatabaseChange;
 use crate::writes::{Owner, Records};
 
@@ -82,13 +82,14 @@ impl Speculation {
 
     /// Takes out the whole batch for a run of entries. Report their indexes to
     /// [`Speculation::proposed`].
-    pub(crate) fn seal_all(&mut self, part_bytes: usize) -> SealedBatch {
-        self.batch.seal_all(part_bytes)
+    pub(crate) fn seal_all(&mut self, part_bytes: usize, logged: LoggedDigest<'_>) -> SealedBatch {
+        self.batch.seal_all(part_bytes, logged)
     }
 
     /// As [`Speculation::seal_all`], but takes only the changes that should enter the log next.
-    pub(crate) fn seal_next(&mut self, part_bytes: usize) -> SealedBatch {
-        self.batch.seal_next(part_bytes, !self.takes_chunk())
+    pub(crate) fn seal_next(&mut self, part_bytes: usize, logged: LoggedDigest<'_>) -> SealedBatch {
+        self.batch
+            .seal_next(part_bytes, !self.takes_chunk(), logged)
     }
 
     /// Whether another chunk of a large transaction may enter the log.
@@ -115,7 +116,7 @@ impl Speculation {
         self.runs_bytes += bytes;
         let ahead = sealed.ahead.into_iter().map(LargeStep::Ahead);
         self.large.extend(ahead.map(|step| (first, step)));
-        let whole = sealed.ends.into_iter().map(|(database, _)| database);
+        let whole = sealed.ends.into_iter().map(|(database, ..)| database);
         self.large
             .extend(whole.map(|database| (last, LargeStep::Over(database))));
     }

@@ -42,6 +42,18 @@ impl Sql {
                 name,
                 page_size,
             } => return self.create_database(id, &name, page_size).map(Some),
+            DatabaseEffect::ComputeDigest {
+                database,
+                at,
+                survey,
+            } => return Ok(self.compute_digest(database, at, survey)),
+            DatabaseEffect::FileChecked { database, is_right } => {
+                // Its connections may have cached pages that a repair replaces.
+                let wrong = self.databases.get(&database).filter(|_| !is_right);
+                if let Some(to) = wrong.map(Database::commit_point) {
+                    return self.perform(DatabaseEffect::RollBack { database, to });
+                }
+            }
             DatabaseEffect::BeginRestore { restore } => self.begin_restore(restore)?,
             DatabaseEffect::WriteRestore { restore, bytes } => self.write_restore(restore, bytes),
             DatabaseEffect::FinishRestore { restore, id, name } => {
@@ -76,6 +88,22 @@ impl Sql {
             }
         }
         Ok(None)
+    }
+
+    fn compute_digest(
+        &self,
+        id: DatabaseId,
+        at: Option<CommitPoint>,
+        survey: Option<LogIndex>,
+    ) -> Option<Input> {
+        let database = self.databases.get(&id)?;
+        let at = at.unwrap_or_else(|| database.commit_point());
+        Some(Input::DigestComputed {
+            database: id,
+            survey,
+            digest: database.content_digest(&at).ok(),
+            has_rebuilt_checksums: database.has_rebuilt_checksums(),
+        })
     }
 
     /// Sets whether SQL may write to the databases.

@@ -20,6 +20,9 @@ const LOST_CANDIDACY_TICKS: (u32, u32) = (5, 10);
 /// The number of consecutive election attempts that use short timeouts.
 const FAST_ATTEMPTS_MAX: u32 = 8;
 
+/// The number of election timeouts for which an unfit node lets the others go first.
+const UNFIT_TIMEOUTS: u32 = 2;
+
 /// Counters of ticks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timers {
@@ -48,7 +51,7 @@ impl Raft {
         self.timers.lost_leader = self.timers.lost_leader.saturating_sub(1);
         self.timers.leader_silent = self.timers.leader_silent.saturating_add(1);
         self.timers.election += 1;
-        if self.timers.election < self.timers.election_timeout {
+        if self.timers.election < self.campaign_ticks() {
             return;
         }
         if !self.may_campaign() {
@@ -62,6 +65,19 @@ impl Raft {
             self.restart_election_timer();
         } else {
             self.pre_campaign();
+        }
+    }
+
+    /// The ticks without a leader after which this node campaigns. An unfit follower waits longer.
+    pub(super) fn campaign_ticks(&self) -> u32 {
+        let waits = self.is_unfit && self.role == Role::Follower && !self.is_sole_voter();
+        let delay = UNFIT_TIMEOUTS * self.config.election_timeout_ticks_max;
+        self.timers.election_timeout + if waits { delay } else { 0 }
+    }
+
+    pub(super) fn set_unfit(&mut self, is_unfit: bool) {
+        if std::mem::replace(&mut self.is_unfit, is_unfit) && !is_unfit {
+            self.timers.election = (self.timers.election).min(self.timers.election_timeout - 1);
         }
     }
 

@@ -72,6 +72,6 @@ impl Raft {
                 "a round was echoed before it began"
             );
         }
-        assert!(self.timers.election < self.timers.election_timeout || leading);
+        assert!(self.timers.election < self.campaign_ticks() || leading);
     }
 }

@@ -131,7 +131,7 @@ impl Raft {
     /// Campaigns if the current leader requested it.
     pub(super) fn timeout_now_received(&mut self, from: NodeId, term: Term) {
         let is_leader = term == self.hard_state.term && self.leader == Some(from);
-        if is_leader && self.may_campaign() {
+        if is_leader && self.may_campaign() && !self.is_unfit {
             self.campaign(true);
         }
     }

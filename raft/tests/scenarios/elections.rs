@@ -349,6 +349,25 @@ fn a_survivor_that_is_about_to_stop_votes_but_does_not_campaign() {
 }
 
 #[test]
+fn an_unfit_survivor_declines_a_transfer_and_campaigns_late() {
+    let ticks_until_campaign = |is_unfit| {
+        let mut b = restarted(B, &[1], 1);
+        b.step(Input::Unfit(is_unfit));
+        receive(&mut b, A, append(2, (1, 1), 1, &[2]));
+        iterate(&mut b);
+        receive(&mut b, A, Message::TimeoutNow { term: Term(2) });
+        let campaigns = |_: &u32| {
+            b.step(Input::Tick);
+            !messages(&iterate(&mut b), C).is_empty()
+        };
+        (0..1_000).find(campaigns).expect("a campaign")
+    };
+    assert_eq!(ticks_until_campaign(false), 0);
+    let timeout_max = Config::new(A, vec![A], 5).election_timeout_ticks_max;
+    assert!(ticks_until_campaign(true) > 2 * timeout_max);
+}
+
+#[test]
 fn a_rejected_survivor_retries_quickly_and_later_at_the_normal_rate() {
     let mut b = restarted(B, &[1], 1);
     receive(&mut b, A, append(2, (1, 1), 1, &[2]));

@@ -20,11 +20,14 @@ enum Condition {
 pub(crate) struct Atlas {
     conditions: Vec<Condition>,
     nodes_max: usize,
+    /// The node whose database files may be wrong at any time. It always counts.
+    victim: Option<usize>,
 }
 
 impl Atlas {
-    pub(super) fn new(settings: &Settings) -> Atlas {
+    pub(super) fn new(settings: &Settings, victim: Option<usize>) -> Atlas {
         Atlas {
+            victim,
             conditions: vec![Condition::Whole; settings.size],
             nodes_max: match settings.mode {
                 // Of members that come and go there may be few.
@@ -36,8 +39,12 @@ impl Atlas {
     }
 
     fn count(&self) -> usize {
-        let whole = |condition: &&Condition| **condition == Condition::Whole;
-        self.conditions.len() - self.conditions.iter().filter(whole).count()
+        let all = 0..self.conditions.len();
+        all.filter(|at| self.counts(*at)).count()
+    }
+
+    fn counts(&self, at: usize) -> bool {
+        self.condition(at) != Condition::Whole || self.victim == Some(at)
     }
 
     /// Whether a majority may be gone.
@@ -46,7 +53,7 @@ impl Atlas {
     }
 
     pub(super) fn may_damage(&self, at: usize) -> bool {
-        self.condition(at) != Condition::Whole || self.count() < self.nodes_max
+        self.counts(at) || self.count() < self.nodes_max
     }
 
     pub(super) fn damaged(&mut self, at: usize) {

@@ -34,6 +34,7 @@ use super::sqlite;
 use super::strangers::Stranger;
 use super::tally::{Kind, Tally};
 use super::told_log::ToldLog;
+use super::wrong_files::Mistakes;
 
 /// Sessions from here on ask for digests, each of one of these databases.
 pub(super) const DIGEST_SESSION: u64 = 1 << 32;
@@ -53,6 +54,7 @@ pub(crate) struct Cluster {
     pub(super) snapshots: Snapshots,
     pub(super) random: Random,
     pub(super) faults: Faults,
+    pub(super) mistakes: Mistakes,
     pub(super) invariants: Invariants,
     pub(super) oracle: Oracle,
     pub(super) tally: Tally,
@@ -107,6 +109,7 @@ impl Cluster {
                 Client::new(&mut random, size, role)
             })
             .collect();
+        let mistakes = Mistakes::new(seed, &settings);
         let mut cluster = Cluster {
             now: 0,
             nodes,
@@ -117,7 +120,8 @@ impl Cluster {
             network: Network::new(),
             connected: BTreeSet::new(),
             snapshots: Snapshots::default(),
-            faults: Faults::new(&settings, &mut random),
+            faults: Faults::new(&settings, mistakes.victim, &mut random),
+            mistakes,
             invariants: Invariants::default(),
             oracle: Oracle::default(),
             tally: Tally::default(),
@@ -252,6 +256,7 @@ impl Cluster {
             }
         }
         self.strike();
+        self.make_mistakes();
         self.operate();
         self.change_members();
         for at in 0..self.clients.len() {
@@ -317,6 +322,7 @@ impl Cluster {
         self.step_counters();
         self.step_callers();
         self.stream_snapshots();
+        self.repair_files();
         self.carry_on_stops();
         self.carry_on_changes();
         for at in 0..self.nodes.len() {
@@ -517,6 +523,7 @@ impl Cluster {
         if !self.nodes[at].disk.owes() && self.faults.atlas.settled(at) {
             self.tally.count(Kind::Repaired);
         }
+        self.check_wrong_files(at);
         if let Some(trouble) = self.nodes[at].trouble {
             // The runtime stops a node whose disk fails.
             self.note(("trouble", at, trouble));

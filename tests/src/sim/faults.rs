@@ -43,7 +43,7 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn new(settings: &Settings, random: &mut Random) -> Faults {
+    pub(super) fn new(settings: &Settings, victim: Option<usize>, random: &mut Random) -> Faults {
         let by_chance = u64::from(settings.scheme.is_none());
         Faults {
             crash: random.one_of(&[0, 10, 30]),
@@ -74,7 +74,7 @@ impl Faults {
                 Mode::AnyFile => random.one_of(&[10, 50]),
                 Mode::Recoverable | Mode::AnyLog => 0,
             },
-            atlas: Atlas::new(settings),
+            atlas: Atlas::new(settings, victim),
             adversary: settings.scheme.map(Adversary::new),
         }
     }

@@ -61,6 +61,10 @@ impl Cluster {
     /// Without a majority nobody leads, and no client is told that something was written, nor
     /// what there is to read.
     pub(crate) fn check_refusal(&mut self) {
+        let has_refused = |node: &Node| node.tally.of(Kind::WrongFileFound) > 0;
+        if self.oracle.files_rot && self.nodes.iter().any(has_refused) {
+            return self.oracle.check_histories();
+        }
         assert!(
             self.faults.atlas.is_exceeded(),
             "nobody leads; {}",
@@ -280,6 +284,9 @@ impl Cluster {
     /// Once all is well everything ends, works and agrees.
     pub(crate) fn check(&mut self) {
         self.check_liveness();
+        self.settle("the repair of files", |cluster| {
+            cluster.with_wrong_files().is_empty()
+        });
         self.settle("the operations", |cluster| {
             cluster.clients.iter().all(Client::is_idle)
         });
@@ -432,6 +439,7 @@ impl Cluster {
         match self.overheard.take() {
             Some(Ok(Reply::Digest(digest))) => Some(digest),
             Some(Err(error)) if self.oracle.is_told_damage(&error) => None,
+            Some(Err(_)) if self.oracle.files_rot && self.with_wrong_files().contains(&at) => None,
             other => panic!("a digest was expected, and this came: {other:?}"),
         }
     }

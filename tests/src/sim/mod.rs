@@ -23,6 +23,7 @@ mod databases;
 mod discovery;
 mod disk;
 mod faults;
+mod file_repair;
 mod follower_reads;
 mod healing;
 mod invariants;
@@ -42,6 +43,7 @@ pub mod tally;
 mod threads;
 mod told_log;
 mod upgrade;
+mod wrong_files;
 
 use cluster::Cluster;
 use settings::Mode;

@@ -13,13 +13,16 @@ use ringlite_replica::request::{
     Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
 };
 use ringlite_replica::{
-    Config, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead, SnapshotOutcome, Step,
+    Config, DatabaseEffect, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead,
+    SnapshotOutcome, Step,
 };
 
 use super::bases::BaseFaults;
 use super::clock::Clock;
 use super::databases::Databases;
 use super::disk::{Disk, Held, SwitchEvent, Trouble};
+use super::file_repair::FileRepair;
+use super::invariants::logged_digests;
 use super::operators::Stopping;
 use super::pace::Pace;
 use super::random::Random;
@@ -45,6 +48,7 @@ pub(crate) struct Process {
     /// Of these the driver was told.
     returns: VecDeque<Return>,
     pub(super) program: Threads,
+    pub(super) repair: Option<FileRepair>,
     driver: Driver,
     pub(crate) databases: Databases,
     /// What has come in and was not read yet.
@@ -61,6 +65,11 @@ pub(crate) struct Process {
 impl Process {
     pub(crate) fn replica(&self) -> &Replica {
         self.driver.replica()
+    }
+
+    /// Tells the replica of something at once.
+    pub(super) fn answer(&mut self, input: Input) {
+        self.driver.answer(input);
     }
 
     /// The shard takes a connection back that nobody uses.
@@ -307,6 +316,7 @@ impl Node {
             away: Vec::new(),
             returns: VecDeque::new(),
             program: Threads::default(),
+            repair: None,
             driver: Driver::new(replica.with_writes(&recovered.manifest.writes)),
             databases: Databases::new(directory, &self.temporary, self.transaction_memory_bytes),
             inbox: VecDeque::new(),
@@ -599,7 +609,6 @@ impl Node {
                 self.cut = Some(up_to);
                 self.disk.cut(up_to);
             }
-            Effect::Halt { reason } => panic!("{} stops: {reason}", self.id),
             effect => self.perform_on_files(effect, now),
         }
     }
@@ -608,6 +617,11 @@ impl Node {
     fn perform_on_files(&mut self, effect: Effect, now: u64) {
         let process = self.process.as_mut().expect("a running node");
         match effect {
+            Effect::Halt { reason } => {
+                let has_wrong_file = !process.replica().wrong_files().is_empty();
+                assert!(has_wrong_file, "{} stops: {reason}", self.id);
+                (self.trouble, self.refuses) = (Some(Trouble::WrongFile), Some(reason));
+            }
             Effect::ReadBases(bases) => self.read_bases(bases, now),
             Effect::InstallSnapshot { head } => {
                 assert!(!process.databases.is_filing(), "a file is being written");
@@ -621,6 +635,7 @@ impl Node {
                 applied,
             } => {
                 self.disk.check_whole(database, applied);
+                logged_digests::check(process, database, &at, applied);
                 let pages = process.databases.sql.pin_pages(database, &at, applied);
                 let digest = pages.and_then(|pages| pages.digest()).map(Reply::Digest);
                 assert!(process.pending.remove(&request));
@@ -638,6 +653,9 @@ impl Node {
                 process.databases.remove(database, &mut self.disk);
             }
             Effect::Database(effect) => {
+                if let DatabaseEffect::FileChecked { is_right, .. } = effect {
+                    self.tally.add(Kind::WrongFileFound, u64::from(!is_right));
+                }
                 let tools = (&mut self.disk, &mut self.tally);
                 match process.databases.perform(effect, tools) {
                     Ok(Some(answer)) => process.driver.answer(answer),

@@ -162,8 +162,8 @@ fn a_used_node_stays_and_names_a_remedy_that_works() {
     wait_for_status(&nodes, site, |status| member_count(status) == 2);
 }
 
-fn three_voters(directory: &std::path::Path) -> Nodes {
-    let mut nodes = Nodes::start(PROGRAM, directory, &[]);
+fn three_voters(directory: &std::path::Path, arguments: &[&str]) -> Nodes {
+    let mut nodes = Nodes::start(PROGRAM, directory, arguments);
     nodes.join();
     nodes.join();
     nodes.wait_for_roles([3, 0, 0]);
@@ -177,7 +177,7 @@ fn three_voters(directory: &std::path::Path) -> Nodes {
 #[test]
 fn two_running_copies_of_a_member_are_reported() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = three_voters(directory.path());
+    let mut nodes = three_voters(directory.path(), &[]);
     nodes.stop(2);
     let copy = copy_of(&mut nodes, 2);
     nodes.restart(2);
@@ -185,10 +185,11 @@ fn two_running_copies_of_a_member_are_reported() {
     wait_for_warning(&nodes, 0, "runs twice");
 }
 
+/// Below format level 10, it cannot fetch the file.
 #[test]
 fn a_voter_without_a_file_does_not_count_until_it_is_replaced() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = three_voters(directory.path());
+    let mut nodes = three_voters(directory.path(), &["--format-level-max", "9"]);
     let wait_for_losses = |nodes: &Nodes, count: u64| {
         wait_until("the number of failures", || {
             let status = nodes.cluster(&["status"]).stdout;
@@ -205,7 +206,7 @@ fn a_voter_without_a_file_does_not_count_until_it_is_replaced() {
     nodes.stop(2);
     std::fs::remove_file(nodes.nodes[2].data.join("shard-0/databases/app")).unwrap();
     nodes.restart(2);
-    wait_for_warning(&nodes, 2, "lacks the file of a database");
+    wait_for_warning(&nodes, 2, "missing or wrong database file");
     wait_for_status(&nodes, 0, |it| {
         it["members"].to_string().contains("missing_file")
     });

@@ -83,3 +83,4 @@ mod tidy;
 mod tls;
 mod upgrade;
 mod users;
+mod wrong_files;

@@ -8,6 +8,7 @@ mod checkpoint;
 mod committed_view;
 mod common;
 mod connections;
+mod content_digest;
 mod creation;
 mod disk_wait;
 mod joint_commit;

@@ -3,6 +3,8 @@
 
 use proptest::prelude::*;
 use ringlite_raft::NodeId;
+use ringlite_replica::DatabaseId;
+use ringlite_vfs::{ContentDigest, PageSize};
 
 use super::*;
 
@@ -25,6 +27,7 @@ fn manifest() -> Manifest {
         page_size,
         applied: LogIndex(applied),
         target: LogIndex(target),
+        digest: None,
     };
     Manifest {
         log: LogStart {
@@ -84,6 +87,20 @@ fn the_encoding_matches_the_golden_file() {
         golden_line(&encode(&stamp(0x23), &with_writes())),
     ];
     assert_eq!(written.as_slice(), golden, "written: {written:#?}");
+}
+
+/// If this fails, the format has changed and needs a new version.
+#[test]
+fn a_digest_follows_the_name_of_its_database() {
+    let mut with_digest = manifest();
+    with_digest.databases[0].digest = Some(ContentDigest(0x0807_0605_0403_0201));
+    let bytes = encode(&stamp(1), &with_digest);
+    assert_eq!(u32_at(&bytes, 8), Some(4));
+    let record = &bytes[HEADER_BYTES + 32..];
+    assert_eq!(
+        &record[28..44],
+        b"\x04\0\x01\0main\x01\x02\x03\x04\x05\x06\x07\x08"
+    );
 }
 
 #[test]
@@ -150,7 +167,7 @@ fn invalid_fields_are_rejected_despite_a_valid_checksum() {
     assert_eq!(check(|bytes| bytes[FIRST + 16] = 0), None, "target");
     assert_eq!(check(|bytes| bytes[FIRST + 24] = 1), None, "page size");
     assert_eq!(check(|bytes| bytes[FIRST + 28] = 0xff), None, "name length");
-    assert_eq!(check(|bytes| bytes[FIRST + 30] = 1), None, "zeros");
+    assert_eq!(check(|bytes| bytes[FIRST + 30] = 2), None, "digest flag");
     assert_eq!(check(|bytes| bytes[FIRST + 32] = 0xff), None, "UTF-8");
     assert_eq!(check(|bytes| bytes.push(0)), None, "too long");
 }
@@ -207,15 +224,20 @@ fn two_corrupt_copies_are_rejected() {
 }
 
 fn any_manifest() -> impl Strategy<Value = Manifest> {
-    let database = (any::<u64>(), ".{0,40}", 9..=16u32, any::<(u64, u64)>()).prop_map(
-        |(id, name, page_size, (one, other))| DatabaseFile {
+    let database = (
+        any::<u64>(),
+        ".{0,40}",
+        9..=16u32,
+        any::<(u64, u64, Option<u64>)>(),
+    )
+        .prop_map(|(id, name, page_size, (one, other, digest))| DatabaseFile {
             id: DatabaseId(LogIndex(id)),
             name,
             page_size: PageSize::new(1 << page_size).expect("a page size"),
             applied: LogIndex(one.min(other)),
             target: LogIndex(one.max(other)),
-        },
-    );
+            digest: digest.map(ContentDigest),
+        });
     let databases = prop::collection::vec(database, 0..40);
     let fixed = any::<(u64, u64, u64, u64, bool)>();
     (fixed, 0..8u64, databases).prop_map(|(fixed, voters, databases)| {

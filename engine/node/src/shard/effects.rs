@@ -133,6 +133,14 @@ impl Shard {
     fn perform_in_sql(&self, effect: DatabaseEffect) {
         self.times.observe(&effect, &self.replica);
         self.watches.observe(&effect);
+        if let DatabaseEffect::FileChecked {
+            database,
+            is_right: false,
+        } = effect
+        {
+            self.readers.forget(database);
+            self.watches.end(Some(database));
+        }
         let result = self.sql.borrow_mut().perform(effect);
         match result {
             Ok(None) => {}

@@ -205,7 +205,7 @@ impl Shard {
             chunk_writers: ChunkWriters::new(&replica, &sql),
             bases: BaseReader::new(&replica, &peers),
             disk: DiskMonitor::new(place, peers.identity().node, &log, &replica, &shards),
-            repairs: Repairs::new(&replica, &sql, &peers, &halt),
+            repairs: Repairs::new(rate, &replica, &sql, &peers, &halt),
             members: Members::new(&replica, &peers, &shards, &halt),
             capture_support: CaptureSupport::default(),
             health: Health::default(),
@@ -253,6 +253,7 @@ impl Shard {
         executor::spawn(Rc::clone(self).run_event_loop()).detach();
         executor::spawn(Rc::clone(self).run_timer()).detach();
         executor::spawn(Rc::clone(self).follow_commits()).detach();
+        executor::spawn(Rc::clone(&self.repairs).scan_files()).detach();
         self.snapshot_receiver.discard_leftovers();
         executor::spawn(Rc::clone(self).receive_returned()).detach();
         // The shard owns the writer, so a strong reference would form a cycle.

@@ -1,4 +1,4 @@
-//! Requests single pages from another node, to repair corrupt ones.
+//! Requests single pages or their checksums from another node, to repair a file.
 
 use std::cell::RefCell;
 use std::io::{Error, ErrorKind, Result};
@@ -19,6 +19,8 @@ use ringlite_runtime::tls::Stream;
 
 /// The most bytes of pages in one request.
 pub(super) const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The number of checksums in one response.
+const CHECKSUMS_MAX: u32 = 4096;
 /// The timeout for the next frame, and for a node to apply the requested index.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the applied index is checked while waiting.
@@ -43,6 +45,57 @@ pub(super) struct FetchedPages {
     pub(super) pages: Vec<(PageNumber, Bytes)>,
 }
 
+/// The checksums of consecutive pages of a database, as of one log entry.
+#[derive(Debug)]
+pub(super) struct FetchedChecksums {
+    pub(super) applied: LogIndex,
+    /// The size of the database then.
+    pub(super) page_count: u32,
+    pub(super) checksums: Vec<u32>,
+}
+
+/// Requests the checksums of pages from `first` on.
+///
+/// # Errors
+/// As [`fetch_pages`].
+pub(super) async fn fetch_checksums(
+    peers: &Peers,
+    from: &NodeAddress,
+    database: DatabaseId,
+    index_min: LogIndex,
+    first: u32,
+) -> Result<FetchedChecksums> {
+    let request = Frame::AskChecksums {
+        database,
+        index_min,
+        first,
+    };
+    match exchange(peers, from, &request).await? {
+        Frame::Checksums {
+            applied,
+            page_count,
+            checksums,
+        } if applied >= index_min => Ok(FetchedChecksums {
+            applied,
+            page_count,
+            checksums,
+        }),
+        _ => Err(aborted("unexpected message".into())),
+    }
+}
+
+async fn exchange(peers: &Peers, with: &NodeAddress, request: &Frame) -> Result<Frame> {
+    let mut stream = peers.dial(with, Purpose::Pages).await?;
+    // The other node may take `TIMEOUT` to apply the entry before it responds.
+    stream.set_read_timeout(Some(2 * TIMEOUT));
+    stream.set_write_timeout(Some(TIMEOUT));
+    stream.write_all(&request.encode()).await?;
+    match Frame::read(&mut stream).await? {
+        Frame::Refused { reason } => Err(aborted(reason)),
+        response => Ok(response),
+    }
+}
+
 /// Requests pages from another node.
 ///
 /// # Errors
@@ -52,10 +105,6 @@ pub(super) async fn fetch_pages(
     from: &NodeAddress,
     request: PageRequest,
 ) -> Result<FetchedPages> {
-    let mut stream = peers.dial(from, Purpose::Pages).await?;
-    // The other node may take `TIMEOUT` to apply the entry before it responds.
-    stream.set_read_timeout(Some(2 * TIMEOUT));
-    stream.set_write_timeout(Some(TIMEOUT));
     let PageRequest {
         database,
         index_min,
@@ -66,12 +115,10 @@ pub(super) async fn fetch_pages(
         index_min,
         numbers,
     };
-    stream.write_all(&frame.encode()).await?;
-    match Frame::read(&mut stream).await? {
+    match exchange(peers, from, &frame).await? {
         Frame::Pages { applied, pages, .. } if applied >= index_min => {
             Ok(FetchedPages { applied, pages })
         }
-        Frame::Refused { reason } => Err(aborted(reason)),
         _ => Err(aborted("unexpected message".into())),
     }
 }
@@ -93,6 +140,26 @@ async fn read_pages(
         applied,
         page_size,
         pages: read.await.map_err(Error::other)?,
+    })
+}
+
+async fn read_checksums(
+    id: DatabaseId,
+    first: u32,
+    replica: &ReplicaHandle,
+    sql: &RefCell<Sql>,
+) -> Result<Frame> {
+    let (status, applied) = replica.with(|it| (it.database_of(id), it.serves_at().0));
+    let status = status.ok_or_else(|| aborted("this node has no right copy either".into()))?;
+    let database = sql.borrow().database(id).cloned().map_err(Error::other)?;
+    let past = database.past_state(&status.commit_point);
+    let past = past.map_err(Error::other)?;
+    let numbers = first..first.saturating_add(CHECKSUMS_MAX);
+    let checksums = executor::unblock(move || database.checksums_at(&past, numbers));
+    Ok(Frame::Checksums {
+        applied,
+        page_count: status.commit_point.page_count(),
+        checksums: checksums.await.map_err(Error::other)?,
     })
 }
 
@@ -123,20 +190,29 @@ pub(super) async fn serve(
 ) -> Result<()> {
     stream.set_read_timeout(Some(TIMEOUT));
     stream.set_write_timeout(Some(TIMEOUT));
-    let Frame::AskPages {
-        database,
-        index_min,
-        numbers,
-    } = Frame::read(&mut stream).await?
-    else {
-        return Err(aborted("not a page request".into()));
+    let response = match Frame::read(&mut stream).await? {
+        Frame::AskPages {
+            database,
+            index_min,
+            numbers,
+        } => {
+            let request = PageRequest {
+                database,
+                index_min,
+                numbers,
+            };
+            read_pages(request, replica, sql).await
+        }
+        Frame::AskChecksums {
+            database,
+            index_min,
+            first,
+        } => match await_applied(replica, index_min).await {
+            Ok(()) => read_checksums(database, first, replica, sql).await,
+            Err(error) => Err(error),
+        },
+        _ => return Err(aborted("not a page request".into())),
     };
-    let request = PageRequest {
-        database,
-        index_min,
-        numbers,
-    };
-    let response = read_pages(request, replica, sql).await;
     let response = response.unwrap_or_else(|error| Frame::Refused {
         reason: error.to_string(),
     });

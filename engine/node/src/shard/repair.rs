@@ -1,17 +1,20 @@
 //! Repairs corrupt pages of database files with copies from another node.
-//! [`ringlite_vfs::FileCheck`] explains reason those are correct.
+//! [`ringlite_vfs::FileCheck`] explains why those are correct.
 //!
 //! A statement that reads a corrupt page fails. The whole file is then checked in slices on the
 //! blocking pool, concurrently with other work.
 
-use std::cell::RefCell;
+mod scan;
+mod wrong_files;
+
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::MemberRole;
 use ringlite_replica::{BusyReason, DatabaseId, Error, NodeAddress, Result};
-use ringlite_vfs::{PageNumber, VfsError};
+use ringlite_vfs::{FileCheck, PageNumber, VfsError};
 
 use super::halt::Halt;
 use super::pages::{FetchedPages, PageRequest, REQUEST_BYTES_MAX, await_applied, fetch_pages};
@@ -55,6 +58,10 @@ impl Backoff {
 
 pub(super) struct Repairs {
     backoff: Backoff,
+    /// Whether the task that repairs wrong files is running.
+    repairs_wrong_files: Cell<bool>,
+    /// Its rate limit, which is that of snapshots.
+    bytes_per_second: u64,
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
     peers: Rc<Peers>,
@@ -63,6 +70,7 @@ pub(super) struct Repairs {
 
 impl Repairs {
     pub(super) fn new(
+        bytes_per_second: u64,
         replica: &ReplicaHandle,
         sql: &Rc<RefCell<Sql>>,
         peers: &Rc<Peers>,
@@ -70,6 +78,8 @@ impl Repairs {
     ) -> Rc<Self> {
         Rc::new(Self {
             backoff: Backoff::default(),
+            repairs_wrong_files: Cell::new(false),
+            bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),
             sql: Rc::clone(sql),
             peers: Rc::clone(peers),
@@ -77,11 +87,16 @@ impl Repairs {
         })
     }
 
-    /// Starts repairing the databases in which a corrupt page was found since the last call.
+    /// Starts repairing wrong files, and the databases in which a corrupt page was found since the
+    /// last call.
     pub(super) fn start_new(self: &Rc<Self>) {
         let corrupt = self.sql.borrow().take_corrupt();
         for id in corrupt {
             executor::spawn(Rc::clone(self).repair(id)).detach();
+        }
+        if !self.repairs_wrong_files.get() && !self.repairable().is_empty() {
+            self.repairs_wrong_files.set(true);
+            executor::spawn(Rc::clone(self).repair_wrong_files()).detach();
         }
     }
 
@@ -115,9 +130,7 @@ impl Repairs {
             if others.is_empty() {
                 return Err(failed("no other node has it"));
             }
-            let (status, applied) = self
-                .replica
-                .with(|replica| (replica.database_of(id), replica.serves_at().0));
+            let status = self.replica.with(|replica| replica.database_of(id));
             let at = status.ok_or_else(incomplete)?.commit_point;
             let database = self.sql.borrow().database(id).cloned()?;
             let pin = database
@@ -126,56 +139,71 @@ impl Repairs {
             let corrupt_max = REQUEST_BYTES_MAX / database.page_size().as_usize();
             let numbers = first..first.saturating_add(SLICE_PAGES);
             let check = executor::unblock(move || pin.check_file(numbers, corrupt_max));
-            let mut check = check.await.map_err(|error| failed(&error.to_string()))?;
+            let check = check.await.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
-            let mut missing = check.damaged().to_vec();
-            for other in others {
-                if missing.is_empty() {
-                    break;
-                }
-                let request = PageRequest {
-                    database: id,
-                    index_min: applied,
-                    numbers: missing.clone(),
-                };
-                let fetched = match fetch_pages(&self.peers, &other, request).await {
-                    Ok(fetched) => fetched,
-                    Err(error) => {
-                        debug!("cannot fetch pages from {other}: {error}");
-                        continue;
-                    }
-                };
-                let FetchedPages { applied, pages } = fetched;
-                await_applied(&self.replica, applied)
-                    .await
-                    .map_err(|error| failed(&error.to_string()))?;
-                missing.retain(|number| pages.iter().all(|(page, _)| page != number));
-                let written = executor::unblock_write(move || {
-                    let pages: Vec<(PageNumber, &[u8])> = pages
-                        .iter()
-                        .map(|(number, page)| (*number, &page[..]))
-                        .collect();
-                    let count = check.repair(&pages);
-                    (check, count)
-                });
-                let (back, count) = written.await;
-                check = back;
-                repaired += match count {
-                    // As in a checkpoint, the state of the file is unknown after a failed write.
-                    Err(error @ VfsError::Io { .. }) => {
-                        self.halt.database_failed(&error);
-                        return Err(Error::Stopped);
-                    }
-                    count => count.map_err(|error| failed(&error.to_string()))?,
-                };
-            }
-            if let Some(page) = missing.first() {
-                return Err(failed(&format!("no other node has provided page {page}")));
-            }
+            repaired += self.replace_pages(id, check, others).await?;
         }
         let database = self.sql.borrow().database(id).cloned()?;
         database.forget_damage();
         Ok((database.name().to_owned(), repaired))
+    }
+
+    /// Replaces the pages that a check has found with those of the `sources`. Returns how many it
+    /// has written.
+    async fn replace_pages(
+        &self,
+        id: DatabaseId,
+        mut check: FileCheck,
+        sources: Vec<NodeAddress>,
+    ) -> Result<usize> {
+        let (mut missing, mut repaired) = (check.damaged().to_vec(), 0);
+        for other in sources {
+            if missing.is_empty() {
+                break;
+            }
+            let request = PageRequest {
+                database: id,
+                index_min: self.replica.with(|replica| replica.serves_at().0),
+                numbers: missing.clone(),
+            };
+            let fetched = match fetch_pages(&self.peers, &other, request).await {
+                Ok(fetched) => fetched,
+                Err(error) => {
+                    debug!("cannot fetch pages from {other}: {error}");
+                    continue;
+                }
+            };
+            let FetchedPages { applied, pages } = fetched;
+            await_applied(&self.replica, applied)
+                .await
+                .map_err(|error| failed(&error.to_string()))?;
+            missing.retain(|number| pages.iter().all(|(page, _)| page != number));
+            let written = executor::unblock_write(move || {
+                let pages: Vec<(PageNumber, &[u8])> = pages
+                    .iter()
+                    .map(|(number, page)| (*number, &page[..]))
+                    .collect();
+                let count = check.repair(&pages);
+                (check, count)
+            });
+            let (back, count) = written.await;
+            check = back;
+            repaired += count.map_err(|error| self.write_failed(&error))?;
+        }
+        match missing.first() {
+            Some(page) => Err(failed(&format!("no other node has provided page {page}"))),
+            None => Ok(repaired),
+        }
+    }
+
+    /// As in a checkpoint, the state of the file is unknown after a failed write, unless only space
+    /// was lacking.
+    fn write_failed(&self, error: &VfsError) -> Error {
+        if !matches!(error, VfsError::Io { .. }) || error.is_disk_full() {
+            return failed(&error.to_string());
+        }
+        self.halt.database_failed(error);
+        Error::Stopped
     }
 
     /// The other nodes that store the databases. The leader is first, since it has applied the

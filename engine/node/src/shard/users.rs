@@ -87,7 +87,8 @@ impl UsersDatabase {
                     self.id.set(Some(*id));
                     true
                 }
-                DatabaseEffect::ShowCommitted { database, .. } => is_users(*database),
+                DatabaseEffect::ShowCommitted { database, .. }
+                | DatabaseEffect::FileChecked { database, .. } => is_users(*database),
                 DatabaseEffect::Apply { change, .. } => is_users(change.database),
                 _ => false,
             },
@@ -102,8 +103,8 @@ impl UsersDatabase {
         if !self.may_be_stale.get() {
             return;
         }
-        match self.read_users() {
-            Ok(None) if self.shards.users().is_protected() => {
+        match self.is_readable().then(|| self.read_users()) {
+            Some(Ok(None)) if self.shards.users().is_protected() => {
                 executor::spawn(Rc::clone(self).catch_up()).detach();
             }
             _ => self.mark_current(),
@@ -168,7 +169,7 @@ impl UsersDatabase {
 
     /// Reads the users, and publishes them to all shards of the node.
     pub(super) fn publish(&self) {
-        if self.may_be_stale.get() {
+        if self.may_be_stale.get() || !self.is_readable() {
             return;
         }
         match self.read_users() {
@@ -186,6 +187,14 @@ impl UsersDatabase {
                  {error}"
             ),
         }
+    }
+
+    /// False while the file of the users is incomplete or wrong. It could lack all users, or have
+    /// one that was removed.
+    fn is_readable(&self) -> bool {
+        let is_readable =
+            |id| (self.replica).with(|it| !it.has_database(id) || it.database_of(id).is_some());
+        self.id.get().is_none_or(is_readable)
     }
 
     fn set(&self, table: Option<Table>) {

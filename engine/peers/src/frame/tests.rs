@@ -3,6 +3,7 @@
 use futures_lite::future::block_on;
 use proptest::prelude::*;
 use ringlite_raft::NodeId;
+use ringlite_vfs::ContentDigest;
 
 use super::*;
 
@@ -13,6 +14,7 @@ fn database(id: u64, name: &str, page_size: u32) -> DatabaseFile {
         page_size: PageSize::new(page_size).unwrap(),
         applied: LogIndex(0x0701),
         target: LogIndex(0x0702),
+        digest: None,
     }
 }
 
@@ -44,6 +46,14 @@ fn a_head_ends_with_the_table_of_writes() {
     assert_eq!(take_head(&mut full.clone().into()), Some(head));
     full.pop();
     assert_eq!(take_head(&mut full.into()), None);
+}
+
+#[test]
+fn a_head_keeps_the_digests_of_its_databases() {
+    let mut head = head();
+    head.databases[0].digest = Some(ContentDigest(7));
+    let offer = Frame::Offer(head);
+    assert_eq!(read(&offer.encode()).unwrap(), offer);
 }
 
 fn frames() -> Vec<Frame> {
@@ -86,6 +96,16 @@ fn frames() -> Vec<Frame> {
             hashes: vec![delta::hash(b"abc"), [0x0d; 16]],
         },
         Frame::Delta(golden_delta()),
+        Frame::AskChecksums {
+            database: DatabaseId(LogIndex(0x0f01)),
+            index_min: LogIndex(0x0f02),
+            first: 0x0f03,
+        },
+        Frame::Checksums {
+            applied: LogIndex(0x1001),
+            page_count: 0x1002,
+            checksums: vec![0x1003, 0x1004],
+        },
     ]
 }
 
@@ -214,7 +234,7 @@ fn heads_that_cannot_be_installed_are_rejected() {
 proptest! {
     #[test]
     fn random_bodies_never_panic(
-        type_byte in 0..16u8, body in prop::collection::vec(any::<u8>(), 0..300),
+        type_byte in 0..18u8, body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         let mut bytes = begin(type_byte);
         bytes.extend(body);

@@ -1,10 +1,11 @@
 //! The catalogue of a shard's databases, with the commit position of each.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, PageSize, WalPosition};
+use ringlite_vfs::{CommitPoint, ContentDigest, PageSize, WalPosition};
 
+use super::content::{FileStatus, LoggedDigests};
 use super::file::FileState;
 use crate::DatabaseId;
 use crate::Error;
@@ -22,6 +23,8 @@ pub(crate) struct DatabaseState {
     pub(super) made_from: Option<LogIndex>,
     /// The checkpoint progress of its file.
     pub(super) file: FileState,
+    pub(super) status: FileStatus,
+    pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
     /// The state after each uncommitted entry of this leader that changes the database, by index.
@@ -60,6 +63,18 @@ impl DatabaseState {
                 None => SnapshotContent::Committed,
             },
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn digest_at(&self, index: LogIndex) -> Option<ContentDigest> {
+        self.digests.at(index)
+    }
+
+    pub(super) fn is_wrong(&self) -> bool {
+        matches!(self.status, FileStatus::Wrong { .. })
     }
 
     /// Its state after the applied entries.
@@ -184,6 +199,8 @@ pub(crate) struct Catalogue {
     by_name: BTreeMap<String, DatabaseId>,
     /// This leader's uncommitted acts, in log order.
     pending: VecDeque<(LogIndex, DatabaseAct)>,
+    /// The databases whose files are to be checked, each once this entry is applied.
+    pub(super) to_check: BTreeSet<(LogIndex, DatabaseId)>,
 }
 
 impl Catalogue {
@@ -276,7 +293,8 @@ impl Catalogue {
     }
 
     /// Adds a database whose creation is committed. Returns false if the name exists, because two
-    /// clients requested it from two leaders. The older database then stays.
+    /// clients requested it from two leaders. The older database then stays. `digest` is as of the
+    /// file's `applied`.
     pub(super) fn insert(
         &mut self,
         id: DatabaseId,
@@ -284,17 +302,25 @@ impl Catalogue {
         page_size: PageSize,
         made_from: Option<LogIndex>,
         file: FileState,
+        digest: Option<ContentDigest>,
     ) -> bool {
         if self.by_name.contains_key(name) {
             return false;
         }
         self.by_name.insert(name.to_owned(), id);
+        // A file that the log has just made needs no check.
+        let status = made_from.map_or(FileStatus::Unchecked, |_| FileStatus::Right);
+        if status == FileStatus::Unchecked {
+            self.to_check.insert((file.target, id));
+        }
         self.by_id.insert(
             id,
             DatabaseState {
                 name: name.to_owned(),
                 page_size,
                 made_from,
+                status,
+                digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,
                 in_flight: VecDeque::new(),
@@ -306,6 +332,7 @@ impl Catalogue {
     /// Removes a database whose drop is committed. Returns its name, unless it was removed before.
     pub(super) fn remove(&mut self, id: DatabaseId) -> Option<String> {
         self.by_id.remove(&id)?;
+        self.to_check.retain(|(_, of)| *of != id);
         let (name, _) = self.by_name.extract_if(.., |_, of| *of == id).next()?;
         Some(name)
     }

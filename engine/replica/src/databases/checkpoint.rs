@@ -37,7 +37,7 @@ pub(crate) struct Checkpoints {
     /// allow.
     background: BTreeMap<DatabaseId, Option<LogIndex>>,
     /// Whether a file holds more than the last manifest records.
-    is_unrecorded: bool,
+    pub(super) is_unrecorded: bool,
     /// Whether another database was due for a checkpoint at the last tick.
     pub(super) has_backlog: bool,
 }
@@ -132,7 +132,7 @@ impl Databases {
         context.is_flushing
             && self.checkpoints.is_idle()
             && speculation.batch().is_empty()
-            && states.all(|state| state.file.is_clean() && !state.has_in_flight())
+            && states.all(|it| (it.file.is_clean() || it.is_wrong()) && !it.has_in_flight())
     }
 
     /// Starts the next step of a checkpoint, if one is due.
@@ -401,12 +401,14 @@ impl Databases {
                 state.file.follow(bound.min(before));
             }
             base = base.min(state.file.applied);
+            state.digests.forget_before(state.file.applied);
             databases.push(DatabaseFile {
                 id,
                 name: state.name.clone(),
                 page_size: state.page_size,
                 applied: state.file.applied,
                 target: state.file.target,
+                digest: state.digests.at(state.file.applied),
             });
         }
         (base, databases)
@@ -424,6 +426,9 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
     if context.now < file.not_before {
         return false;
     }
+    if state.is_wrong() && !needs_checkpoint_while_wrong(context, state) {
+        return false;
+    }
     if let Some(large) = file.lacks_large() {
         return large <= bound;
     }
@@ -435,6 +440,17 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
             || is_urgent(context, state)
     };
     waiting_bytes > 0 && is_due()
+}
+
+/// After a checkpoint into a wrong file, the right one would lack those entries if it were put
+/// back. So it waits until another leader's writes fill the memory or the log.
+fn needs_checkpoint_while_wrong(context: &Context, state: &DatabaseState) -> bool {
+    let follows = (context.raft.leader()).is_some_and(|leader| leader != context.raft.id());
+    follows
+        && (state.pending_bytes() >= context.config.checkpoint_bytes
+            || state.retained_bytes() >= context.config.wal_bytes_due()
+            || state.file.lacks_large().is_some()
+            || pending_log_bytes(context, state) >= context.log_budget_bytes() / 2)
 }
 
 /// Whether the node is stopping, or needs the checkpoint to make space on its disk.

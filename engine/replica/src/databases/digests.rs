@@ -56,8 +56,7 @@ impl Databases {
     pub(crate) fn take_ready_digests(&mut self, context: &Context) -> Vec<(RequestId, String)> {
         let all = std::mem::take(&mut self.digests.0);
         let is_ready = |digest: &Waiting| {
-            digest.index_min <= context.applied
-                && self.check_whole(context, &digest.database).is_ok()
+            digest.index_min <= context.applied && self.check_whole(&digest.database).is_ok()
         };
         let (ready, waiting): (Vec<_>, Vec<_>) = all.into_iter().partition(is_ready);
         self.digests.0 = waiting;

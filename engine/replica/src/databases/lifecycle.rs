@@ -1,9 +1,10 @@
 //! Creating and dropping databases: the checks before a proposal, and the result of its commit.
 
 use ringlite_raft::{EntryKind, LogIndex};
-use ringlite_vfs::PageSize;
+use ringlite_vfs::{PageSize, PageSumsBuilder, first_page};
 use rusqlite::ffi;
 
+use super::content::has_digests;
 use super::file::FileState;
 use super::{Catalogue, Databases};
 use crate::context::Context;
@@ -81,7 +82,13 @@ impl Catalogue {
         name: &str,
         page_size: PageSize,
     ) {
-        if self.insert(id, name, page_size, Some(id.0), FileState::new(id.0, id.0)) {
+        let digest = has_digests(context, id.0).then(|| {
+            let mut sums = PageSumsBuilder::new(page_size);
+            sums.update(&first_page(page_size));
+            sums.content_digest()
+        });
+        let file = FileState::new(id.0, id.0);
+        if self.insert(id, name, page_size, Some(id.0), file, digest) {
             context.effects.push_back(
                 DatabaseEffect::Create {
                     id,
@@ -97,7 +104,8 @@ impl Catalogue {
     pub(crate) fn open_databases(&mut self, context: &mut Context, databases: &[DatabaseFile]) {
         for database in databases {
             let file = FileState::new(database.applied, database.target);
-            if self.insert(database.id, &database.name, database.page_size, None, file) {
+            let (id, name) = (database.id, &database.name);
+            if self.insert(id, name, database.page_size, None, file, database.digest) {
                 context.effects.push_back(
                     DatabaseEffect::Open {
                         id: database.id,

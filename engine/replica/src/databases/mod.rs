@@ -2,7 +2,7 @@
 
 mod catalogue;
 mod checkpoint;
-
+mod content;
 mod digests;
 mod file;
 mod large;
@@ -14,19 +14,22 @@ mod restart;
 mod restores;
 mod snapshot;
 mod staged_pages;
+mod survey;
 
 use std::collections::BTreeSet;
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, PageSize};
+use ringlite_vfs::{CommitPoint, ContentDigest, PageSize};
 
 use crate::context::Context;
 use crate::error::BusyReason;
 use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId, Effect, Error};
+use crate::{DatabaseEffect, DatabaseId, Error};
 pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
 use checkpoint::Checkpoints;
 pub(crate) use checkpoint::{CheckpointInputs, Next};
+pub(crate) use content::FileStatus;
+pub use content::WrongFile;
 pub use digests::DIGESTS_WAITING_MAX;
 use digests::Digests;
 use large::Large;
@@ -37,6 +40,9 @@ pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
 use snapshot::Snapshots;
 use staged_pages::StagedPages;
+pub use survey::DigestReport;
+use survey::Surveys;
+pub(crate) use survey::propose_acts;
 
 /// The state of a replica's databases.
 #[derive(Debug)]
@@ -57,6 +63,7 @@ pub(crate) struct Databases {
     pub(crate) restores: Restores,
     pub(crate) snapshots: Snapshots,
     pub(crate) digests: Digests,
+    pub(crate) surveys: Surveys,
     /// Databases whose pages are not applied, because the replayed log drops or replaces them.
     ended: BTreeSet<DatabaseId>,
 }
@@ -77,6 +84,7 @@ impl Databases {
             restores: Restores::default(),
             snapshots: Snapshots::default(),
             digests: Digests::default(),
+            surveys: Surveys::default(),
             ended: BTreeSet::new(),
         }
     }
@@ -115,58 +123,66 @@ impl Databases {
     }
 
     /// Records that this leader's entries up to `last` leave a database at `end`.
-    pub(crate) fn proposed(&mut self, id: DatabaseId, last: LogIndex, end: CommitPoint) {
+    pub(crate) fn proposed(
+        &mut self,
+        id: DatabaseId,
+        last: LogIndex,
+        end: CommitPoint,
+        digest_change: ContentDigest,
+    ) {
         if let Some(state) = self.catalogue.get_mut(id) {
             state.proposed(last, end);
+            let digest = state.digests.newest().map(|before| before + digest_change);
+            state.digests.note(last, digest);
         }
+        self.surveys.note_change(id, digest_change);
     }
 
-    pub(crate) fn databases(&self, context: &Context) -> Vec<DatabaseStatus> {
+    pub(crate) fn databases(&self) -> Vec<DatabaseStatus> {
         let names = self.catalogue.names();
-        names
-            .filter_map(|name| self.database(context, name))
-            .collect()
+        names.filter_map(|name| self.database(name)).collect()
     }
 
-    pub(crate) fn all_databases(&self, context: &Context) -> Option<Vec<DatabaseStatus>> {
+    pub(crate) fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
         if self.snapshots.is_switching() {
             return None;
         }
         let names = self.catalogue.names();
-        names.map(|name| self.database(context, name)).collect()
+        names.map(|name| self.database(name)).collect()
     }
 
     /// The database of this name at this node's applied index, if there is one. Call it only
     /// between iterations.
-    pub(crate) fn database(&self, context: &Context, name: &str) -> Option<DatabaseStatus> {
-        self.database_of(context, self.catalogue.find(name)?)
+    pub(crate) fn database(&self, name: &str) -> Option<DatabaseStatus> {
+        self.database_of(self.catalogue.find(name)?)
     }
 
     /// The same for the database of this id.
-    pub(crate) fn database_of(&self, context: &Context, id: DatabaseId) -> Option<DatabaseStatus> {
+    pub(crate) fn database_of(&self, id: DatabaseId) -> Option<DatabaseStatus> {
         let state = self.catalogue.get(id)?;
-        is_whole(context, state).then_some(DatabaseStatus {
+        is_whole(state).then_some(DatabaseStatus {
             id,
             name: state.name.clone(),
             commit_point: state.committed?,
         })
     }
 
-    pub(crate) fn find_database(&self, context: &Context, name: &str) -> Option<DatabaseId> {
+    pub(crate) fn find_database(&self, name: &str) -> Option<DatabaseId> {
         let id = self.catalogue.find(name)?;
         let state = self.catalogue.get(id)?;
-        is_whole(context, state).then_some(id)
+        is_whole(state).then_some(id)
     }
 
     /// Checks that a database can be read at the applied index.
     ///
     /// # Errors
     /// Its file may hold parts of entries that are not applied yet, because it came with a snapshot
-    /// or the log was corrupt below them. The leader will send those entries.
-    pub(crate) fn check_whole(&self, context: &Context, name: &str) -> Result<(), Error> {
+    /// or the log was corrupt below them. The leader will send those entries. Or the file is wrong,
+    /// and awaits its repair.
+    pub(crate) fn check_whole(&self, name: &str) -> Result<(), Error> {
         let found = self.catalogue.find(name);
         match found.and_then(|id| self.catalogue.get(id)) {
-            Some(state) if !is_whole(context, state) || self.snapshots.is_switching() => {
+            Some(state) if !is_whole(state) || self.snapshots.is_switching() => {
                 Err(Error::busy(BusyReason::DatabaseIncomplete))
             }
             _ => Ok(()),
@@ -198,10 +214,12 @@ impl Databases {
     ) {
         self.restores.forget_uploads();
         self.large = Large::default();
+        self.surveys = Surveys::default();
         self.snapshots.stop_sending();
         // Their connections were closed at the proposal, which may have left commits to roll back.
         changed.extend(self.catalogue.abandon_pending());
         for (id, state) in self.catalogue.iter_mut() {
+            state.digests.forget_after(context.applied);
             if state.abandon_in_flight() {
                 changed.insert(id);
             }
@@ -230,36 +248,8 @@ pub struct DatabaseStatus {
     pub commit_point: CommitPoint,
 }
 
-impl Catalogue {
-    /// The name of a database whose file was missing at startup, and that no entry has dropped
-    /// since.
-    pub(crate) fn missing_file(&self) -> Option<&str> {
-        let lost = self.iter().find(|(_, state)| state.committed.is_none());
-        lost.map(|(_, state)| state.name.as_str())
-    }
-
-    /// Halts a leader that lacks a database file. It has applied its whole log, so the file is lost
-    /// on this node.
-    pub(crate) fn require_files(&self, context: &mut Context) {
-        let Some(name) = context.serving.then(|| self.missing_file()).flatten() else {
-            return;
-        };
-        let remedy = match context.is_sole_voter() {
-            true => "put the file back if it was only moved",
-            false => "start this node with an empty data directory and --join",
-        };
-        let reason = format!(
-            "the file of database {name:?} is gone from this node's directory, and cannot be \
-             rebuilt from the log: {remedy}. An older copy in its place would corrupt the \
-             database. If no member has the file, drop the database with `ringlite recover`, and \
-             load its backup with `ringlite restore`"
-        );
-        context.effects.push_back(Effect::Halt { reason });
-    }
-}
-
-/// Whether a database may be read. Its file may hold pages of entries up to its target, which a
-/// snapshot can deliver before the entries themselves.
-fn is_whole(context: &Context, state: &DatabaseState) -> bool {
-    state.file.target <= context.applied || mutation!(ShownBeforeItsTarget)
+/// Whether a database may be read. Until it is checked, its file may hold pages of entries up to
+/// its target, which a snapshot can deliver before the entries themselves.
+fn is_whole(state: &DatabaseState) -> bool {
+    state.status == FileStatus::Right || mutation!(ShownBeforeItsTarget)
 }

@@ -36,6 +36,7 @@ impl Databases {
     pub(crate) fn apply_parts(&mut self, context: &mut Context, index: LogIndex) {
         self.parts_first = None;
         for change in std::mem::take(&mut self.parts) {
+            (self.catalogue).digest_stepped(change.database, index, change.digests);
             if !self.lacks(change.database, index) {
                 self.discard_staged(context, change.database);
                 continue;

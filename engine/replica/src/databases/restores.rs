@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_vfs::PageSize;
+use ringlite_vfs::{PageSize, PageSumsBuilder};
 use rusqlite::ffi;
 
+use super::content::has_digests;
 use super::file::FileState;
 use super::{Catalogue, check_name};
 use crate::context::Context;
@@ -30,6 +31,8 @@ pub const RESTORE_CHUNK_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Arrival {
     file_bytes: u64,
     arrived_bytes: u64,
+    /// For its digest, from its first chunk on.
+    sums: Option<PageSumsBuilder>,
 }
 
 /// A file that a client uploads to this leader.
@@ -289,6 +292,7 @@ impl Restores {
         let arrival = Arrival {
             file_bytes,
             arrived_bytes: 0,
+            sums: None,
         };
         self.arrivals.insert(restore, arrival);
         context
@@ -324,6 +328,12 @@ impl Restores {
             context.effects.push_back(Effect::Halt { reason });
             return;
         }
+        if offset == 0 && has_digests(context, restore.0) {
+            arrival.sums = file_header::page_size(&bytes).map(PageSumsBuilder::new);
+        }
+        if let Some(sums) = &mut arrival.sums {
+            sums.update(&bytes);
+        }
         arrival.arrived_bytes += bytes.len() as u64;
         context
             .effects
@@ -353,8 +363,9 @@ impl Catalogue {
         // The real page size is read from the file when it is opened.
         let page_size = PageSize::DEFAULT;
         let file = FileState::new(id.0, id.0);
+        let digest = arrival.sums.as_ref().map(PageSumsBuilder::content_digest);
         if arrival.arrived_bytes != arrival.file_bytes
-            || !self.insert(id, name, page_size, Some(restore.0), file)
+            || !self.insert(id, name, page_size, Some(restore.0), file, digest)
         {
             // The leader checked both before it proposed the entry.
             let reason = format!(

@@ -170,7 +170,11 @@ impl Snapshots {
 impl Databases {
     /// Starts to send the wanted snapshots. The catalogue must reflect all applied entries.
     pub(crate) fn begin_snapshots(&mut self, context: &mut Context, writes: &mut WriteTable) {
-        while let Some(to) = self.snapshots.wanted.pop_first() {
+        // A wrong file must not replace a member's copy.
+        while !self.snapshots.wanted.is_empty()
+            && !self.catalogue.has_wrong_file()
+            && let Some(to) = self.snapshots.wanted.pop_first()
+        {
             let (base, databases) = self.files(context);
             let status = context.raft.status();
             let (Some(base), Some(configuration)) = (

@@ -8,10 +8,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::fields::{DeltaError, put_number, require, take_bytes, take_number};
 use super::operations::{Dictionary, put_page, take_page};
 use crate::DatabaseId;
-use crate::payload::{self, DatabaseChange, Section};
+use crate::payload::{self, DatabaseChange, DigestStep, Section};
 
 /// An entry with more bytes of pages has no delta, which bounds the work of one step.
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
+/// Added to the logarithm of a section's page size if its digests follow.
+const HAS_DIGESTS: u32 = 32;
 
 /// Encodes a payload against the images that `base` returns. `sections` must be the decoded
 /// payload. `None` unless it holds only pages and write records, and a page shares bytes with a
@@ -56,7 +58,11 @@ pub fn encode<'a>(
         let is_ahead = matches!(section, Section::PagesAhead(_));
         put_number(&mut out, change.database.0.0);
         put_number(&mut out, change.page_count.into());
-        put_number(&mut out, flagged(page_bytes.ilog2().into(), is_ahead));
+        let size_bits = page_bytes.ilog2() + change.digests.map_or(0, |_| HAS_DIGESTS);
+        put_number(&mut out, flagged(size_bits.into(), is_ahead));
+        if let Some(digests) = change.digests {
+            digests.put(&mut out);
+        }
         put_number(&mut out, pages.len() as u64);
         let mut previous = 0;
         for ((number, _), is_used) in change.pages.iter().zip(is_used) {
@@ -107,6 +113,7 @@ struct SectionHeader {
     page_count: u32,
     page_size: PageSize,
     is_ahead: bool,
+    digests: Option<DigestStep>,
     /// Each with whether anything is copied from its base.
     pages: Vec<(PageNumber, bool)>,
 }
@@ -124,6 +131,11 @@ impl<'a> Delta<'a> {
             let database = DatabaseId(LogIndex(take_number(from)?));
             let page_count = take_number(from)?;
             let (size_bits, is_ahead) = take_flagged(from)?;
+            let digests = match size_bits & HAS_DIGESTS {
+                0 => None,
+                _ => Some(DigestStep::of(take_bytes(from, DigestStep::BYTES)?)),
+            };
+            let size_bits = size_bits & !HAS_DIGESTS;
             let page_size = PageSize::new(1_u32.checked_shl(size_bits).unwrap_or(0));
             let page_size = page_size.map_err(|_| DeltaError::Malformed)?;
             let count: usize = take_number(from)?;
@@ -141,6 +153,7 @@ impl<'a> Delta<'a> {
                 page_count,
                 page_size,
                 is_ahead,
+                digests,
                 pages,
             });
         }
@@ -222,6 +235,7 @@ impl SectionHeader {
             database: self.database,
             page_count: self.page_count,
             pages,
+            digests: self.digests,
         };
         Ok(match self.is_ahead {
             true => Section::PagesAhead(change),

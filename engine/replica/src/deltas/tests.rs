@@ -16,10 +16,19 @@ type Images = BTreeMap<PageNumber, Page>;
 
 /// The payload of an entry with these pages, and its delta.
 fn encoded(pages: &Images, bases: &Images) -> (Bytes, Option<Bytes>) {
+    encoded_with(pages, bases, None)
+}
+
+fn encoded_with(
+    pages: &Images,
+    bases: &Images,
+    digests: Option<payload::DigestStep>,
+) -> (Bytes, Option<Bytes>) {
     let sections = [Section::Pages(DatabaseChange {
         database: DATABASE,
         page_count: 300,
         pages: pages.clone().into_iter().collect(),
+        digests,
     })];
     let payload = payload::encode_pages(&sections);
     let delta = encode(&payload, &sections, |_, number| bases.get(&number));
@@ -103,6 +112,16 @@ fn messages_have_the_documented_bytes() {
         assert_eq!(DeltaMessage::decode(Term(3), &body), Ok(message));
     }
     assert_eq!(commit_of(&body_of(&example_append())), Some(LogIndex(299)));
+}
+
+#[test]
+fn a_delta_carries_the_digests_of_its_entry() {
+    let (pages, bases) = example();
+    let digests = payload::DigestStep::of(b"-before--after--");
+    let (payload, delta) = encoded_with(&pages, &bases, Some(digests));
+    let delta = delta.unwrap();
+    assert_eq!(&delta[14..31], b"\x52-before--after--");
+    assert_eq!(expanded(&delta, &bases), Ok(payload));
 }
 
 #[test]

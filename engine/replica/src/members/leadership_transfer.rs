@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use ringlite_raft::{LogIndex, NodeId, Role, TransferError, Unfit};
 
+use super::{Impairment, Members};
 use crate::Error;
 use crate::context::Context;
 use crate::error::BusyReason;
@@ -206,6 +207,28 @@ fn awaits_first_response(error: &TransferError) -> bool {
         error,
         TransferError::Unfit(Unfit::Lagging { matched, .. }) if *matched == LogIndex::ZERO
     )
+}
+
+impl Members {
+    /// Checks that the target of a transfer has not reported a wrong file, and so would decline.
+    pub(crate) fn check_has_files(&self, to: NodeId) -> Result<(), Error> {
+        match self.reports.impairment_of(to) {
+            Some(Impairment::MissingFile | Impairment::WrongFile) => Err(cannot(
+                "that node has a missing or wrong database file: retry once it is repaired",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether another voter could win an election and serve, if only reads and deletions.
+    pub(crate) fn has_voter_with_files(&self, context: &Context) -> bool {
+        context.raft.configuration().voters().any(|id| {
+            id != context.raft.id()
+                && !context.is_silent(id)
+                && context.is_caught_up(id)
+                && self.check_has_files(id).is_ok()
+        })
+    }
 }
 
 /// The error of a transfer that Raft has abandoned.

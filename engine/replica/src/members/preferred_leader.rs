@@ -164,10 +164,15 @@ impl Members {
         (context.now - since >= self.preference.fit_ticks(context, id)).then_some(id)
     }
 
-    /// The target of a transfer that names none. Without priorities, Raft chooses.
+    /// The target of a transfer that names none. Raft chooses if no voter has a priority or is
+    /// impaired.
     pub(crate) fn default_successor(&self, context: &Context) -> Option<NodeId> {
-        let best = self.best_of(context, context.raft.configuration().voters())?;
-        (context.leader_priority_of(best) > 0).then_some(best)
+        let best = self.best_successor(context)?;
+        (context.leader_priority_of(best) > 0 || self.reports.has_impairments()).then_some(best)
+    }
+
+    pub(crate) fn best_successor(&self, context: &Context) -> Option<NodeId> {
+        self.best_of(context, context.raft.configuration().voters())
     }
 
     /// Of the voters that can take over, the one with the highest priority and then the lowest id.

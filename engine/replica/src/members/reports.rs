@@ -31,15 +31,18 @@ pub enum Impairment {
     MissingFile = 4,
     /// It needs entries that have been compacted. Only the leader knows this.
     NeedsSnapshot = 5,
+    /// The file of a database differs from the log, or its repair has not ended.
+    WrongFile = 6,
 }
 
 impl Impairment {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::FullDisk,
         Self::HangingDisk,
         Self::CorruptLog,
         Self::MissingFile,
         Self::NeedsSnapshot,
+        Self::WrongFile,
     ];
 
     /// Its name in the status.
@@ -50,6 +53,7 @@ impl Impairment {
             Self::CorruptLog => "corrupt_log",
             Self::MissingFile => "missing_file",
             Self::NeedsSnapshot => "needs_snapshot",
+            Self::WrongFile => "wrong_file",
         }
     }
 }
@@ -141,6 +145,10 @@ impl Reports {
         self.received.get(&member)?.0.impairment
     }
 
+    pub(super) fn has_impairments(&self) -> bool {
+        (self.received.values()).any(|(report, _)| report.impairment.is_some())
+    }
+
     /// Whether a member fails to reach a voter that this leader reaches.
     pub(super) fn would_cut_off_voter(&self, context: &Context, member: NodeId) -> bool {
         let is_reached =
@@ -210,7 +218,7 @@ mod tests {
             rest in prop::collection::vec(any::<u8>(), 0..18),
         ) {
             let body = [&[kind, code][..], &rest].concat();
-            let is_report = kind == REPORT_KIND && code <= 5 && rest.len() % 8 == 0;
+            let is_report = kind == REPORT_KIND && code <= 6 && rest.len() % 8 == 0;
             let again = FollowerReport::decode(&body).as_ref().map(body_of);
             prop_assert_eq!(again, is_report.then_some(body));
         }

@@ -22,9 +22,7 @@ impl Replica {
             if !waits {
                 self.apply_slice(up_to);
             }
-            if self.leading && self.context.raft.status().serving && self.context.applied >= up_to {
-                self.start_serving();
-            }
+            self.serve_if_ready();
         }
         self.start_write_table();
         self.context.raft.applied(self.context.applied);
@@ -212,6 +210,12 @@ impl Replica {
                 .databases
                 .restores
                 .restore_aborted(&mut self.context, restore),
+            DatabaseAct::RequestDigest { database } => {
+                (self.databases.catalogue).digest_requested(&mut self.context, database, index);
+            }
+            DatabaseAct::SetDigest { database, digest } => {
+                self.databases.catalogue.digest_set(database, index, digest);
+            }
         }
     }
 

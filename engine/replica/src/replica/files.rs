@@ -72,7 +72,7 @@ impl Replica {
     pub(super) fn start_digests(&mut self) {
         let applied = self.context.applied;
         for (request, name) in self.databases.take_ready_digests(&self.context) {
-            match self.databases.database(&self.context, &name) {
+            match self.databases.database(&name) {
                 Some(found) => self.context.effects.push_back(Effect::Digest {
                     request,
                     database: found.id,

@@ -70,6 +70,10 @@ fn own_impairment(context: &Context, catalogue: &Catalogue) -> Option<Impairment
     } else if raft.debt.is_some() {
         Some(Impairment::CorruptLog)
     } else {
-        catalogue.missing_file().map(|_| Impairment::MissingFile)
+        let file = catalogue.wrong_files().next()?;
+        Some(match file.commit_point {
+            None => Impairment::MissingFile,
+            Some(_) => Impairment::WrongFile,
+        })
     }
 }

@@ -22,7 +22,6 @@ impl Replica {
         self.leading = leads;
     }
 
-    /// Starts to serve. The leader's no-op entry is applied, so it has all earlier commits.
     pub(super) fn start_serving(&mut self) {
         self.context.serving = true;
         self.context
@@ -208,7 +207,9 @@ impl Replica {
     }
 
     fn begin_transfer(&mut self, request: Option<RequestId>, to: Option<NodeId>, purpose: Purpose) {
-        match (self.members.transfer).begin(&self.context, request, to, purpose) {
+        let is_fit = to.map_or(Ok(()), |to| self.members.check_has_files(to));
+        let transfer = &mut self.members.transfer;
+        match is_fit.and_then(|()| transfer.begin(&self.context, request, to, purpose)) {
             Ok(()) => self.drive_transfer(),
             Err(error) => self.respond_to_transfer(request, Err(error)),
         }

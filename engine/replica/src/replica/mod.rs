@@ -9,6 +9,7 @@ mod membership;
 mod proposals;
 mod requests;
 mod status;
+mod verification;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ use crate::members::{FollowerReport, Hold, Members};
 use crate::request::{MayWrite, Reply, RequestId, SessionId, Until};
 use crate::speculation::Speculation;
 use crate::writes::{SavedWrites, WriteTable};
-use crate::{Config, DatabaseFile, DatabaseId, Effect, Error, Input};
+use crate::{Config, DatabaseFile, DatabaseId, DigestReport, Effect, Error, Input};
 
 /// A replica of a shard.
 pub struct Replica {
@@ -185,6 +186,13 @@ impl Replica {
                 page_size,
                 commit_point,
             } => self.databases.opened(database, page_size, commit_point),
+            Input::DigestComputed {
+                database,
+                survey,
+                digest,
+                has_rebuilt_checksums,
+            } => self.digest_computed(database, survey, digest, has_rebuilt_checksums),
+            Input::Repaired { database } => self.databases.catalogue.schedule_check(database),
             Input::Applied {
                 database,
                 index,
@@ -241,6 +249,7 @@ impl Replica {
 
     /// The next effect. Effects must be performed in order, and before the next input.
     pub(crate) fn next_effect(&mut self) -> Option<Effect> {
+        self.start_check();
         let mut effect = match self.context.effects.pop_front()? {
             // Deltas are substituted only now, since their bases were read after this was queued.
             Effect::Send { to, message, after } => {
@@ -347,7 +356,7 @@ impl Replica {
             .follower_reads
             .take_expired_reads(&self.context);
         self.forward_reads(expired);
-        self.databases.catalogue.require_files(&mut self.context);
+        self.watch_files();
         self.databases.release_holds(&mut self.context);
         self.databases.share_wal_memory(&mut self.context);
         self.drive_checkpoints();
@@ -427,6 +436,9 @@ impl Replica {
                 }
                 if let Some(report) = FollowerReport::decode(body) {
                     return self.members.reports.receive(&self.context, from, report);
+                }
+                if let Some(report) = DigestReport::decode(body) {
+                    return self.databases.surveys.receive(from, report);
                 }
             }
             Message::PreVoteReply { .. } => {

@@ -5,10 +5,8 @@ use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
 use ringlite_vfs::Capture;
 
 use super::Replica;
-use crate::batch::SealedBatch;
 use crate::positions::Positions;
 use crate::request::RequestId;
-use crate::speculation::Speculation;
 use crate::writes::Records;
 use crate::{DatabaseId, payload};
 
@@ -56,23 +54,18 @@ impl Replica {
         let durable = self.context.raft.durable();
         let in_flight = self.speculation.runs_after(durable);
         if in_flight < self.context.config.batches_in_flight_max {
-            let part_bytes = self.context.config.part_bytes;
-            self.propose_sealed(|speculation, allows_chunks| match allows_chunks {
-                true => speculation.seal_next(part_bytes),
-                false => speculation.seal_all(part_bytes),
-            });
+            self.propose_sealed(self.context.format_level() >= CHUNKS_LEVEL);
         }
     }
 
     /// Proposes the whole batch now, regardless of the entries in flight.
     pub(super) fn seal_batch(&mut self) {
-        let part_bytes = self.context.config.part_bytes;
-        self.propose_sealed(|speculation, _| speculation.seal_all(part_bytes));
+        self.propose_sealed(false);
     }
 
-    /// Proposes the part of the batch that `seal` takes out. Its second argument says whether a
-    /// large transaction may enter the log in chunks.
-    fn propose_sealed(&mut self, seal: impl FnOnce(&mut Speculation, bool) -> SealedBatch) {
+    /// Proposes the batch. With `allows_chunks`, a large transaction may enter the log in chunks,
+    /// and its rest stays in the batch.
+    fn propose_sealed(&mut self, allows_chunks: bool) {
         if self.speculation.batch().is_empty() || !self.context.takes_proposals() {
             return;
         }
@@ -80,8 +73,12 @@ impl Replica {
             .large
             .propose_discards(&mut self.context, &mut self.speculation);
         let first = self.context.raft.last().next();
-        let allows_chunks = self.context.format_level() >= CHUNKS_LEVEL;
-        let mut sealed = seal(&mut self.speculation, allows_chunks);
+        let part_bytes = self.context.config.part_bytes;
+        let logged = |database| self.databases.catalogue.logged_digest(database);
+        let mut sealed = match allows_chunks {
+            true => self.speculation.seal_next(part_bytes, &logged),
+            false => self.speculation.seal_all(part_bytes, &logged),
+        };
         let mut parts = std::mem::take(&mut sealed.parts);
         let Some((kind, payload)) = parts.pop() else {
             return;
@@ -100,9 +97,10 @@ impl Replica {
             sealed.page_bytes,
         );
         let mut ends = Positions::default();
-        for (database, end) in &sealed.ends {
+        for (database, end, digest_change) in &sealed.ends {
             self.databases.large.assert_no_chunks(*database);
-            self.databases.proposed(*database, last, *end);
+            self.databases
+                .proposed(*database, last, *end, *digest_change);
             ends.raise(*database, end.position);
         }
         self.speculation.proposed(first, last, sealed);

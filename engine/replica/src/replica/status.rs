@@ -244,37 +244,38 @@ impl Replica {
 
     /// The databases of this node at its applied index, by name. Call it only between iterations.
     pub fn databases(&self) -> Vec<DatabaseStatus> {
-        self.databases.databases(&self.context)
+        self.databases.databases()
     }
 
     /// As [`Replica::databases`], but `None` if any of them cannot be read yet.
     pub fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
-        self.databases.all_databases(&self.context)
+        self.databases.all_databases()
     }
 
     /// The database of this name at this node's applied index, if there is one. Call it only
     /// between iterations.
     pub fn database(&self, name: &str) -> Option<DatabaseStatus> {
-        self.databases.database(&self.context, name)
+        self.databases.database(name)
     }
 
     /// The same for the database of this id.
     pub fn database_of(&self, id: DatabaseId) -> Option<DatabaseStatus> {
-        self.databases.database_of(&self.context, id)
+        self.databases.database_of(id)
     }
 
     /// The committed database of this name, if it can be read.
     pub fn find_database(&self, name: &str) -> Option<DatabaseId> {
-        self.databases.find_database(&self.context, name)
+        self.databases.find_database(name)
     }
 
     /// Checks that a database can be read at the applied index.
     ///
     /// # Errors
     /// Its file may hold parts of entries that are not applied yet, because it came with a snapshot
-    /// or the log was corrupt below them. The leader will send those entries.
+    /// or the log was corrupt below them. The leader will send those entries. Or the file is wrong,
+    /// and awaits its repair.
     pub fn check_whole(&self, name: &str) -> Result<(), Error> {
-        self.databases.check_whole(&self.context, name)
+        self.databases.check_whole(name)
     }
 
     /// The first entry of the oldest restore in progress. Its received chunks are durable only in

@@ -47,9 +47,12 @@ impl Pair {
                 peer: NodeId(peer),
                 format_level_max,
             }));
-        pair.leader.wait(1);
-        pair.commit();
-        pair.exchange();
+        // The level rises, the leader requests the digest, and then it logs it.
+        for _ in 0..4 {
+            pair.leader.wait(2);
+            pair.commit();
+            pair.exchange();
+        }
         pair.leader.wait(2);
         pair.exchange();
         assert_eq!(pair.follower.replica().status().applied, pair.leader.last());

@@ -25,6 +25,7 @@ mod secondary_shards;
 mod shared_handles;
 mod slow_disk;
 mod snapshots;
+mod surveys;
 mod test_node;
 
 use ringlite_raft::{Entry, EntryId, EntryKind, LogIndex, Message, Term};

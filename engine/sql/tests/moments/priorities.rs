@@ -11,7 +11,7 @@ use super::test_node::{TestNode, receive};
 fn leading(preferred: u64) -> TestNode {
     let (mut node, _) = TestNode::leading(|_| ());
     for peer in [2, 3].map(NodeId) {
-        let format_level_max = FormatLevel::NEWEST;
+        let format_level_max = FormatLevel::UNATTENDED;
         node.handle_inputs([Input::PeerConnected {
             peer,
             format_level_max,

@@ -198,6 +198,7 @@ fn arriving(target: u64) -> SnapshotHead {
             page_size: PageSize::DEFAULT,
             applied: LogIndex(10),
             target: LogIndex(target),
+            digest: None,
         }],
         writes: ringlite_replica::writes::SavedWrites::default(),
     }
@@ -214,6 +215,7 @@ fn page_of_leader(index: u64, database: DatabaseId) -> Input {
         database,
         page_count: 1,
         pages: vec![(PageNumber(1), Page::from(page_one.as_slice()))],
+        digests: None,
     };
     let (kind, payload) = encode_changes(&[change], 1 << 20).remove(0);
     append(index, index, kind, payload)
@@ -288,6 +290,26 @@ fn a_follower_applies_a_backlog_in_slices() {
         assert!(applied - before <= 3, "from {before} to {applied}");
     }
     assert_eq!(applied, 30);
+}
+
+/// It would lack the chunks that have arrived while there was no file to stage them for.
+#[test]
+fn a_missing_file_is_not_repaired_during_a_large_transaction() {
+    let mut node = follower();
+    let database = DatabaseId(LogIndex(5));
+    node.handle_inputs([Input::SnapshotArrived { head: arriving(10) }]);
+    node.handle_inputs([Input::SnapshotInstalled]);
+    assert!(node.replica().wrong_file(database).is_some());
+    let chunk = ringlite_replica::payload::encode_ahead(&[DatabaseChange {
+        database,
+        page_count: 0,
+        pages: vec![(PageNumber(2), Page::from(&[2; 4096][..]))],
+        digests: None,
+    }]);
+    node.handle_inputs([append(11, 11, EntryKind::Data, chunk)]);
+    assert!(node.replica().wrong_file(database).is_none());
+    node.handle_inputs([page_of_leader(12, database)]);
+    assert!(node.replica().wrong_file(database).is_some());
 }
 
 #[test]

@@ -58,6 +58,8 @@ pub(crate) enum Trouble {
     Failed,
     /// ENOSPC.
     Full,
+    /// A file does not match the log, and no other node has it.
+    WrongFile,
 }
 
 /// What a disk has done.
@@ -222,6 +224,12 @@ impl Disk {
                 file.target
             );
         }
+    }
+
+    /// Whether the next start would compare this database's file with a digest.
+    pub(crate) fn has_digest_of(&self, database: &str) -> bool {
+        let mut files = self.manifest.databases.iter();
+        !self.is_switching() && files.any(|file| file.name == database && file.digest.is_some())
     }
 
     pub(crate) fn tick(&mut self, ticks: u64) {

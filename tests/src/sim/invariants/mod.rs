@@ -14,6 +14,7 @@
 //! | a damaged node keeps what it promised with its whole log | promise 5 | `kept_promises` |
 //! | who holds an entry can read all before it | `internals/members.md` | `format_level` |
 //! | equal applied index: equal bytes | promise 4 | `identical_databases` |
+//! | a database has the digest that the log says | `content-digests.md` | `logged_digests` |
 //! | what was acknowledged to a client stays | promise 1 | `acknowledged_writes` |
 //! | what was refused, or never sent, is never seen | promise 2 | `no_phantom` |
 //! | aborted writes are never seen, and others once | promise 2 | `atomic_transactions` |
@@ -34,6 +35,7 @@ pub(crate) mod kept_promises;
 pub(crate) mod leader_completeness;
 pub(crate) mod linearizable;
 pub(crate) mod log_matching;
+pub(crate) mod logged_digests;
 pub(crate) mod lone_leader;
 pub(crate) mod monotone;
 pub(crate) mod no_phantom;

@@ -1,9 +1,9 @@
 //! Publishes which members are impaired, and warns about what no other part reports.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use ringlite_raft::NodeId;
-use ringlite_replica::{Impairment, Replica};
+use ringlite_replica::{DatabaseId, Replica, WrongFile};
 
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
@@ -12,28 +12,18 @@ use ringlite_peers::Peers;
 /// The subjects of the last warnings.
 #[derive(Default)]
 pub(in crate::shard) struct Health {
-    lacks_file: Cell<bool>,
+    wrong_files: RefCell<Vec<DatabaseId>>,
+    disputed: RefCell<Vec<String>>,
     preferred_standby: Cell<Option<NodeId>>,
 }
 
 impl Health {
     /// Called with each tick.
     pub(in crate::shard) fn update(&self, replica: &ReplicaHandle, peers: &Peers, shards: &Shards) {
-        let (place, node) = (peers.place(), peers.identity().node);
-        let impairments = replica.with(Replica::impairments);
-        let lacks_file = impairments.get(&NodeId(node)) == Some(&Impairment::MissingFile);
-        shards.at(place).set_impairments(impairments);
-        if self.lacks_file.replace(lacks_file) != lacks_file {
-            let prefix = place.prefix();
-            let warning = lacks_file.then(|| {
-                format!(
-                    "{prefix}node {node} lacks the file of a database, and stops if it is elected: \
-                     start it with an empty data directory and --join. Do not put an older copy in \
-                     the file's place, which would corrupt the database on all nodes"
-                )
-            });
-            shards.set_warnings(&format!("{prefix}files"), Vec::from_iter(warning));
-        }
+        let place = peers.place();
+        (shards.at(place)).set_impairments(replica.with(Replica::impairments));
+        self.report_wrong_files(&replica.with(Replica::wrong_files), peers, shards);
+        self.report_disputed(replica.with(Replica::disputed_databases), peers, shards);
         let standby = replica.with(Replica::preferred_standby);
         if self.preferred_standby.replace(standby) != standby {
             let warning = standby.map(|NodeId(id)| {
@@ -44,5 +34,48 @@ impl Health {
             });
             shards.set_warnings("priority", Vec::from_iter(warning));
         }
+    }
+
+    /// Only the log names the databases, since every user can read the warnings.
+    fn report_wrong_files(&self, files: &[WrongFile], peers: &Peers, shards: &Shards) {
+        let before = (self.wrong_files).replace(files.iter().map(|file| file.id).collect());
+        let (prefix, node) = (peers.place().prefix(), peers.identity().node);
+        for file in files
+            .iter()
+            .filter(|it| before.binary_search(&it.id).is_err())
+        {
+            let state = file.commit_point.map_or("is missing", |_| "is wrong");
+            error!("{prefix}the file of database {:?} {state}", file.name);
+        }
+        if before.is_empty() != files.is_empty() {
+            let warning = files.first().map(|_| {
+                format!(
+                    "{prefix}node {node} has a missing or wrong database file, which its log \
+                     names. It does not lead until it has fetched the file from another member. \
+                     If that does not happen, check that the others run and are upgraded, and \
+                     that this disk has space"
+                )
+            });
+            shards.set_warnings(&format!("{prefix}files"), Vec::from_iter(warning));
+        }
+    }
+
+    fn report_disputed(&self, names: Vec<String>, peers: &Peers, shards: &Shards) {
+        if *self.disputed.borrow() == names {
+            return;
+        }
+        let prefix = peers.place().prefix();
+        if !names.is_empty() {
+            warn!("{prefix}the voters' copies of these databases differ: {names:?}");
+        }
+        let warning = names.first().map(|_| {
+            format!(
+                "{prefix}the voters' copies of a database differ, and no majority agrees on one, \
+                 so none is repaired. The leader's log names it. Start any voter that is down, or \
+                 save each copy with `ringlite backup --local` and restore the right one"
+            )
+        });
+        shards.set_warnings(&format!("{prefix}copies"), Vec::from_iter(warning));
+        self.disputed.replace(names);
     }
 }

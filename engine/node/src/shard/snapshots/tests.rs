@@ -26,6 +26,7 @@ fn head() -> SnapshotHead {
             page_size: PageSize::new(PAGE_BYTES as u32).unwrap(),
             applied: index,
             target: index,
+            digest: None,
         }],
         writes: ringlite_replica::writes::SavedWrites::default(),
     }

@@ -1,0 +1,129 @@
+//! Repairs a file that is missing or differs from the log, in place.
+//!
+//! It compares the file's pages with the checksums of a member whose copy is right, and replaces
+//! those that differ. The replica then checks the file against the log again. So a crash, or any
+//! mistake here, only leaves a file that is still known to be wrong.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
+use ringlite_runtime::executor;
+use ringlite_vfs::Database;
+
+use super::{Repairs, failed, incomplete};
+use crate::shard::pages::{FetchedChecksums, REQUEST_BYTES_MAX, await_applied, fetch_checksums};
+
+/// The pause after a round over all wrong files. It doubles while no other member can supply them.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+impl Repairs {
+    /// The databases with a wrong file that a repair could be verified for.
+    pub(super) fn repairable(&self) -> Vec<DatabaseId> {
+        let files = self.replica.with(Replica::wrong_files).into_iter();
+        files
+            .filter_map(|it| it.has_digest.then_some(it.id))
+            .collect()
+    }
+
+    /// Repairs one database after another, until none is left.
+    pub(super) async fn repair_wrong_files(self: Rc<Self>) {
+        let mut pause = PAUSE_MIN;
+        while let ids @ [_, ..] = &self.repairable()[..]
+            && !self.halt.is_raised()
+        {
+            for id in ids {
+                match self.repair_wrong_file(*id).await {
+                    Ok(()) => self.replica.push(Input::Repaired { database: *id }),
+                    Err(error) if pause < PAUSE_MAX => debug!("cannot repair a file yet: {error}"),
+                    Err(error) => warn!("cannot repair a database file yet, retrying: {error}"),
+                }
+            }
+            executor::sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+        self.repairs_wrong_files.set(false);
+    }
+
+    async fn repair_wrong_file(&self, id: DatabaseId) -> Result<()> {
+        // The file stays untouched unless another member can supply it.
+        self.right_checksums(id, 1).await?;
+        let database = self.open_wrong_file(id)?;
+        let (mut next, mut replaced) = (Some(1), 0);
+        while let Some(first) = next {
+            let (source, right) = self.right_checksums(id, first).await?;
+            let caught_up = await_applied(&self.replica, right.applied).await;
+            caught_up.map_err(|error| failed(&error.to_string()))?;
+            self.correct_size(id, &database, right.page_count)?;
+            if right.checksums.is_empty() {
+                break;
+            }
+            let begun = Instant::now();
+            let file = self.replica.with(|replica| replica.wrong_file(id));
+            let at = file.and_then(|it| it.commit_point).ok_or_else(incomplete)?;
+            let pin = database.pin(&at).map_err(|it| failed(&it.to_string()))?;
+            let page_bytes = database.page_size().as_usize();
+            let pages_max = REQUEST_BYTES_MAX / page_bytes;
+            let check = move || pin.compare_file(first, &right.checksums, pages_max);
+            let check = executor::unblock(check).await;
+            let check = check.map_err(|error| failed(&error.to_string()))?;
+            next = check.next();
+            let pages = self.replace_pages(id, check, vec![source]).await?;
+            replaced += pages;
+            let seconds = (pages * page_bytes) as f64 / self.bytes_per_second as f64;
+            executor::sleep(Duration::from_secs_f64(seconds).saturating_sub(begun.elapsed())).await;
+        }
+        let sync = self.sql.borrow().file_syncer(&[id]);
+        let synced = executor::unblock_write(sync).await;
+        synced.map_err(|error| self.write_failed(&error))?;
+        let name = database.name();
+        info!("repaired database {name} from other nodes; wrong pages replaced: {replaced}");
+        Ok(())
+    }
+
+    /// The checksums of the pages from `first` on, and the member that has supplied them.
+    async fn right_checksums(
+        &self,
+        id: DatabaseId,
+        first: u32,
+    ) -> Result<(NodeAddress, FetchedChecksums)> {
+        let mut reason = "no other node has it".to_owned();
+        for other in self.others_with_databases() {
+            let (applied, _) = self.replica.with(Replica::serves_at);
+            match fetch_checksums(&self.peers, &other, id, applied, first).await {
+                Ok(fetched) => return Ok((other, fetched)),
+                Err(error) => reason = format!("{other}: {error}"),
+            }
+        }
+        Err(failed(&reason))
+    }
+
+    /// The handle of a wrong file. A missing one is created empty.
+    fn open_wrong_file(&self, id: DatabaseId) -> Result<Database> {
+        let file = self.replica.with(|replica| replica.wrong_file(id));
+        let file = file
+            .filter(|_| !self.halt.is_raised())
+            .ok_or_else(incomplete)?;
+        if file.commit_point.is_none() {
+            let created = (self.sql.borrow_mut()).create_database(id, &file.name, file.page_size);
+            let opened = created.map_err(|error| self.write_failed(&error))?;
+            self.replica.step(opened);
+        }
+        self.sql.borrow().database(id).cloned()
+    }
+
+    fn correct_size(&self, id: DatabaseId, database: &Database, page_count: u32) -> Result<()> {
+        if self.replica.with(|it| it.wrong_file(id)).is_none() {
+            return Err(incomplete());
+        }
+        let corrected = database.correct_size(page_count);
+        corrected.map_err(|error| self.write_failed(&error))?;
+        self.replica.step(Input::Opened {
+            database: id,
+            page_size: database.page_size(),
+            commit_point: database.commit_point(),
+        });
+        Ok(())
+    }
+}

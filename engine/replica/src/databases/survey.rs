@@ -1,0 +1,290 @@
+//! Gives a digest to each database that has none, because it is older than format level 10.
+//!
+//! Its copies may already differ, so no single one is trusted. The leader logs a request, and each
+//! voter reports its own digest as of that entry. If a majority agree with the leader, it logs that
+//! digest, plus the changes since. If they agree on another, the leader's file is wrong. Without a
+//! majority the database stays as it is, and the leader tries again later.
+
+use std::collections::BTreeMap;
+
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_vfs::ContentDigest;
+
+use super::Catalogue;
+use super::content::FileStatus;
+use crate::context::Context;
+use crate::payload::{DatabaseAct, encode_act};
+use crate::{DatabaseEffect, DatabaseId};
+
+/// The first byte of the message. Those of deltas, holds and follower reports are lower.
+const REPORT_KIND: u8 = 5;
+/// The most databases in one survey, all of which a member examines in one iteration.
+const DATABASES_MAX: usize = 32;
+/// The leader waits for reports for this many election timeouts.
+const WAIT_TIMEOUTS: u64 = 2;
+/// The pause before the next survey of a database doubles, from that time up to an hour.
+const PAUSE_TICKS_MAX: u64 = 360_000;
+
+/// A member's digest of a database, as of the entry that has requested it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DigestReport {
+    /// That entry.
+    pub index: LogIndex,
+    /// The database.
+    pub database: DatabaseId,
+    /// The digest of the member's copy.
+    pub digest: ContentDigest,
+}
+
+impl DigestReport {
+    /// Its message, which belongs to no term.
+    pub fn encode(&self) -> Message {
+        let words = [self.index.0, self.database.0.0, self.digest.0].map(u64::to_le_bytes);
+        let body = [&[REPORT_KIND], words.as_flattened()].concat().into();
+        let term = Term(0);
+        Message::Application { term, body }
+    }
+
+    /// Parses the body of a [`Message::Application`]. Returns `None` for any other message.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let (&[index, database, digest], []) = body.strip_prefix(&[REPORT_KIND])?.as_chunks()
+        else {
+            return None;
+        };
+        Some(Self {
+            index: LogIndex(u64::from_le_bytes(index)),
+            database: DatabaseId(LogIndex(u64::from_le_bytes(database))),
+            digest: ContentDigest(u64::from_le_bytes(digest)),
+        })
+    }
+}
+
+/// One database in a survey.
+#[derive(Debug, Default)]
+struct Poll {
+    reports: BTreeMap<NodeId, ContentDigest>,
+    /// What the leader's entries have changed since the request.
+    change: ContentDigest,
+}
+
+impl Poll {
+    fn of_voters(&self, context: &Context) -> Vec<ContentDigest> {
+        let voters = context.raft.configuration().voters();
+        let reports = voters.filter_map(|voter| self.reports.get(&voter));
+        reports.copied().collect()
+    }
+
+    /// The digest that a majority of the voters have reported.
+    fn agreed(&self, context: &Context) -> Option<ContentDigest> {
+        let mut digests = self.of_voters(context);
+        digests.sort_unstable();
+        let voters = context.raft.configuration().voter_count();
+        let mut groups = digests.chunk_by(PartialEq::eq);
+        Some(groups.find(|group| 2 * group.len() > voters)?[0])
+    }
+}
+
+/// A database whose survey has found no majority.
+#[derive(Debug)]
+struct Undecided {
+    retry_at: u64,
+    pause_ticks: u64,
+    has_differing_copies: bool,
+}
+
+/// A leader's surveys.
+#[derive(Debug, Default)]
+pub(crate) struct Surveys {
+    /// The entry and the deadline of the current survey, which lasts while it has polls.
+    index: LogIndex,
+    ends_at: u64,
+    polls: BTreeMap<DatabaseId, Poll>,
+    undecided: BTreeMap<DatabaseId, Undecided>,
+}
+
+impl Surveys {
+    pub(crate) fn receive(&mut self, from: NodeId, report: DigestReport) {
+        let poll = self.polls.get_mut(&report.database);
+        if let Some(poll) = poll.filter(|_| report.index == self.index) {
+            poll.reports.insert(from, report.digest);
+        }
+    }
+
+    /// Records an entry that this leader has proposed.
+    pub(super) fn note_change(&mut self, database: DatabaseId, change: ContentDigest) {
+        if let Some(poll) = self.polls.get_mut(&database) {
+            poll.change += change;
+        }
+    }
+
+    /// The databases whose copies differ, without a majority for any of them.
+    pub(crate) fn disputed(&self) -> impl Iterator<Item = DatabaseId> {
+        let disputed = self.undecided.iter();
+        disputed.filter_map(|(id, it)| it.has_differing_copies.then_some(*id))
+    }
+
+    /// On each tick. Returns a database whose file on this leader differs from the majority's.
+    pub(crate) fn tick(
+        &mut self,
+        context: &mut Context,
+        catalogue: &mut Catalogue,
+    ) -> Option<DatabaseId> {
+        let has_digests = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
+        if !has_digests || !context.takes_proposals() || context.is_flushing {
+            return None;
+        }
+        self.polls.retain(|id, _| catalogue.is_live(*id));
+        self.undecided.retain(|id, _| catalogue.is_live(*id));
+        if self.polls.is_empty() {
+            self.begin(context, catalogue);
+            return None;
+        }
+        let mut agreed = Vec::new();
+        for (id, poll) in &self.polls {
+            match poll.agreed(context) {
+                Some(digest) if poll.reports.get(&context.raft.id()) != Some(&digest) => {
+                    return Some(*id);
+                }
+                digest => agreed.extend(digest.map(|digest| (*id, digest + poll.change))),
+            }
+        }
+        self.log_digests(context, catalogue, &agreed);
+        if context.now >= self.ends_at {
+            self.postpone_rest(context);
+        }
+        None
+    }
+
+    fn begin(&mut self, context: &mut Context, catalogue: &Catalogue) {
+        let is_due = |id| (self.undecided.get(&id)).is_none_or(|it| it.retry_at <= context.now);
+        let lacking = catalogue.iter().filter(|(id, state)| {
+            state.digests.newest().is_none() && is_due(*id) && catalogue.is_live(*id)
+        });
+        let lacking = Vec::from_iter(lacking.take(DATABASES_MAX));
+        let acts = (lacking.iter()).map(|&(database, _)| DatabaseAct::RequestDigest { database });
+        let Some(index) = propose_acts(context, acts) else {
+            return;
+        };
+        self.index = index;
+        self.ends_at = context.now + WAIT_TIMEOUTS * context.election_ticks();
+        for (database, state) in lacking {
+            self.polls.insert(database, Poll::default());
+            let (at, survey) = (state.logged(), Some(index));
+            let effect = DatabaseEffect::ComputeDigest {
+                database,
+                at,
+                survey,
+            };
+            context.effects.push_back(effect.into());
+        }
+    }
+
+    fn log_digests(
+        &mut self,
+        context: &mut Context,
+        catalogue: &mut Catalogue,
+        agreed: &[(DatabaseId, ContentDigest)],
+    ) {
+        let acts = agreed.iter().map(|&(database, digest)| {
+            let digest = Some(digest);
+            DatabaseAct::SetDigest { database, digest }
+        });
+        let Some(index) = propose_acts(context, acts) else {
+            return;
+        };
+        for (id, digest) in agreed {
+            self.polls.remove(id);
+            self.undecided.remove(id);
+            if let Some(state) = catalogue.get_mut(*id) {
+                state.digests.note(index, Some(*digest));
+            }
+        }
+    }
+
+    fn postpone_rest(&mut self, context: &Context) {
+        for (id, poll) in std::mem::take(&mut self.polls) {
+            let before = self.undecided.get(&id);
+            let pause_ticks = before.map_or(context.election_ticks(), |it| it.pause_ticks * 2);
+            let pause_ticks = pause_ticks.min(PAUSE_TICKS_MAX);
+            let digests = poll.of_voters(context);
+            let undecided = Undecided {
+                retry_at: context.now + pause_ticks,
+                pause_ticks,
+                has_differing_copies: digests.iter().any(|digest| *digest != digests[0]),
+            };
+            self.undecided.insert(id, undecided);
+        }
+    }
+}
+
+impl Catalogue {
+    /// On a follower: computes the digest that the committed entry `index` requests.
+    pub(crate) fn digest_requested(
+        &self,
+        context: &mut Context,
+        database: DatabaseId,
+        index: LogIndex,
+    ) {
+        let state = self.get(database);
+        let is_complete = state.is_some_and(|state| state.status != FileStatus::Unchecked);
+        // During the replay at startup, no leader waits for it.
+        if is_complete && context.raft.leader().is_some() {
+            let effect = DatabaseEffect::ComputeDigest {
+                database,
+                at: None,
+                survey: Some(index),
+            };
+            context.effects.push_back(effect.into());
+        }
+    }
+}
+
+/// Proposes one entry with these acts, unless there are none.
+pub(crate) fn propose_acts(
+    context: &mut Context,
+    acts: impl Iterator<Item = DatabaseAct>,
+) -> Option<LogIndex> {
+    let sections = Vec::from_iter(acts.map(|act| encode_act(&act)));
+    let payload = (!sections.is_empty()).then(|| sections.concat().into())?;
+    context.raft.propose(EntryKind::Data, payload).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn body_of(report: DigestReport) -> Vec<u8> {
+        match report.encode() {
+            Message::Application { body, .. } => body.to_vec(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_report_has_its_documented_bytes() {
+        let report = DigestReport {
+            index: LogIndex(1),
+            database: DatabaseId(LogIndex(2)),
+            digest: ContentDigest(3),
+        };
+        let word = |low| [low, 0, 0, 0, 0, 0, 0, 0];
+        let expected = [&[5][..], &word(1), &word(2), &word(3)].concat();
+        assert_eq!(body_of(report), expected);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn only_the_encoding_of_a_report_is_decoded(
+            kind in 4..7_u8,
+            rest in prop::collection::vec(any::<u8>(), 23..26),
+        ) {
+            let body = [&[kind][..], &rest].concat();
+            let is_report = kind == REPORT_KIND && rest.len() == 24;
+            prop_assert_eq!(DigestReport::decode(&body).map(body_of), is_report.then_some(body));
+        }
+    }
+}

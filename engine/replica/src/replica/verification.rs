@@ -1,0 +1,206 @@
+//! Checks database files against the log, and keeps a node with a wrong file from serving as the
+//! leader.
+
+use ringlite_raft::{Input as ToRaft, LogIndex};
+use ringlite_vfs::ContentDigest;
+
+use super::Replica;
+use crate::databases::{FileStatus, propose_acts};
+use crate::payload::DatabaseAct;
+use crate::{DatabaseEffect, DatabaseId, DigestReport, Effect, WrongFile};
+
+impl Replica {
+    /// The databases whose files are missing or differ from the log.
+    pub fn wrong_files(&self) -> Vec<WrongFile> {
+        self.databases.catalogue.wrong_files().collect()
+    }
+
+    /// One of those, if its repair can proceed now. Call it only between iterations.
+    pub fn wrong_file(&self, id: DatabaseId) -> Option<WrongFile> {
+        self.databases.file_to_repair(id)
+    }
+
+    /// On a leader: the names of the databases whose copies differ, without a majority for any.
+    pub fn disputed_databases(&self) -> Vec<String> {
+        let disputed = self.databases.surveys.disputed();
+        let states = disputed.filter_map(|id| self.databases.catalogue.get(id));
+        states.map(|state| state.name().to_owned()).collect()
+    }
+
+    /// The digest that the log has for a database at the applied index.
+    pub fn logged_digest(&self, id: DatabaseId) -> Option<ContentDigest> {
+        let state = self.databases.catalogue.get(id)?;
+        state.digest_at(self.context.applied)
+    }
+
+    /// Starts the next check that is due. Only when no effect is pending do the databases hold
+    /// exactly the applied entries.
+    pub(super) fn start_check(&mut self) {
+        while self.context.effects.is_empty()
+            && !self.databases.snapshots.is_switching()
+            && let Some(database) = (self.databases.catalogue).take_due_check(self.context.applied)
+        {
+            let state = self.databases.catalogue.get(database);
+            let at = state.and_then(|state| state.applied());
+            if at.is_some() && self.logged_digest(database).is_some() {
+                let survey = None;
+                let effect = DatabaseEffect::ComputeDigest {
+                    database,
+                    at,
+                    survey,
+                };
+                self.context.effects.push_back(effect.into());
+            } else {
+                self.checked(database, at.is_some(), false);
+            }
+        }
+    }
+
+    /// Handles an [`Input::DigestComputed`](crate::Input::DigestComputed).
+    pub(super) fn digest_computed(
+        &mut self,
+        database: DatabaseId,
+        survey: Option<LogIndex>,
+        digest: Option<ContentDigest>,
+        has_rebuilt_checksums: bool,
+    ) {
+        let Some(index) = survey else {
+            let is_right = digest == self.logged_digest(database) || mutation!(FileNotChecked);
+            return self.checked(database, is_right, has_rebuilt_checksums);
+        };
+        let (Some(digest), Some(leader)) = (digest, self.context.raft.leader()) else {
+            return;
+        };
+        let report = DigestReport {
+            index,
+            database,
+            digest,
+        };
+        if leader == self.context.raft.id() {
+            return self.databases.surveys.receive(leader, report);
+        }
+        self.context.effects.push_back(Effect::Send {
+            to: leader,
+            message: report.encode(),
+            after: None,
+        });
+    }
+
+    fn checked(&mut self, database: DatabaseId, is_right: bool, is_vouched_for: bool) {
+        let status = match is_right {
+            true => FileStatus::Right,
+            false => FileStatus::Wrong {
+                is_vouched_for,
+                checked_at: self.context.applied,
+            },
+        };
+        self.databases.set_checked(database, status);
+        let effect = DatabaseEffect::FileChecked { database, is_right };
+        self.context.effects.push_back(effect.into());
+        if !is_right {
+            self.context.raft.step(ToRaft::Unfit(true));
+        }
+        self.serve_if_ready();
+    }
+
+    /// On each tick.
+    pub(super) fn watch_files(&mut self) {
+        let catalogue = &mut self.databases.catalogue;
+        if let Some(outvoted) = self.databases.surveys.tick(&mut self.context, catalogue) {
+            let status = FileStatus::Wrong {
+                is_vouched_for: false,
+                checked_at: self.context.applied,
+            };
+            self.databases.set_checked(outvoted, status);
+            self.context.raft.step(ToRaft::Resign);
+        }
+        let is_unfit = self.databases.catalogue.has_wrong_file();
+        self.context.raft.step(ToRaft::Unfit(is_unfit));
+        self.serve_if_ready();
+    }
+
+    /// Starts to serve once this leader has applied its no-op entry, and so has all earlier
+    /// commits, and all its files match the log.
+    pub(super) fn serve_if_ready(&mut self) {
+        if !self.leading || self.context.serving {
+            return;
+        }
+        let (raft, catalogue) = (self.context.raft.status(), &self.databases.catalogue);
+        if !raft.serving
+            || self.context.applied < raft.commit
+            || raft.transferring_to.is_some()
+            || catalogue.has_scheduled_checks()
+        {
+            return;
+        }
+        if !catalogue.has_wrong_file() || mutation!(WrongFileLeads) {
+            self.start_serving();
+        } else if self.context.applied == raft.last {
+            self.lead_with_wrong_files();
+        }
+    }
+
+    /// Transfers leadership if possible. Meanwhile the node replicates its log, so that the others
+    /// can take over, or can supply the files.
+    fn lead_with_wrong_files(&mut self) {
+        let (context, catalogue) = (&mut self.context, &mut self.databases.catalogue);
+        catalogue.recheck_wrong_files(context.applied);
+        if catalogue.has_scheduled_checks() {
+            return;
+        }
+        if !context.is_sole_voter() {
+            if let Some(to) = self.members.best_successor(context) {
+                // If that is not possible now, the next tick tries again.
+                let _ = context.raft.transfer(Some(to));
+            } else if self.members.has_voter_with_files(context) {
+                context.raft.step(ToRaft::Resign);
+            }
+            return;
+        }
+        let members = context.raft.configuration().members().iter();
+        let has_standby = members.filter(|it| it.role.replicates()).count() > 1;
+        let files = catalogue.wrong_files();
+        let lost = Vec::from_iter(files.filter(|file| !(has_standby && file.has_digest)));
+        if lost.iter().any(|file| !file.is_vouched_for) {
+            // All at once, because the checksums that this start has rebuilt vouch for nothing.
+            let reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
+            return context.effects.push_back(Effect::Halt { reason });
+        }
+        // Without a digest the files are right, and the next survey logs their own.
+        let acts = lost.iter().map(|file| DatabaseAct::SetDigest {
+            database: file.id,
+            digest: None,
+        });
+        propose_acts(context, acts);
+    }
+}
+
+/// Why a node stops that cannot get a file from another one.
+fn refusal(file: &WrongFile) -> String {
+    let name = &file.name;
+    match file.commit_point {
+        None => format!(
+            "the file of database {name:?} is gone from this node's directory, and cannot be \
+             rebuilt from the log: put the file back if it was only moved. Otherwise drop the \
+             database with `ringlite recover`, and load its backup with `ringlite restore`"
+        ),
+        Some(_) => {
+            let otherwise = match file.has_pending_changes {
+                // They would be applied to the wrong pages.
+                true => format!(
+                    "Otherwise move {name} out of the directory, drop the database with `ringlite \
+                     recover`, and load that file with `ringlite restore`"
+                ),
+                false => format!(
+                    "To use the file {name} as it is, without the changes that it lacks, remove \
+                     {name}.sum"
+                ),
+            };
+            format!(
+                "the files of database {name:?} do not match this node's log, so they are an \
+                 older copy, or belong to another database: put the right {name} and {name}.sum \
+                 back. {otherwise}"
+            )
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! How a database from before format level 10 gets its first content digest.
+
+use ringlite_raft::{FormatLevel, NodeId, Role};
+use ringlite_replica::request::SessionId;
+use ringlite_replica::{DatabaseId, DigestReport};
+use ringlite_vfs::ContentDigest;
+
+use super::Input;
+use super::test_node::{TestNode, receive};
+
+/// A leader that has requested the digests, and the report of a member with the same copy.
+fn surveying() -> (TestNode, SessionId, DigestReport) {
+    let (mut node, session) = TestNode::leading(|_| ());
+    node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
+        peer: NodeId(peer),
+        format_level_max: FormatLevel::NEWEST,
+    }));
+    for _ in 0..3 {
+        node.wait(1);
+        node.commit_all();
+    }
+    let database = node.replica().find_database("app").unwrap();
+    let report = DigestReport {
+        index: node.last(),
+        database,
+        digest: digest_of(&node, database),
+    };
+    (node, session, report)
+}
+
+fn digest_of(node: &TestNode, id: DatabaseId) -> ContentDigest {
+    let database = node.sql.database(id).unwrap();
+    database.content_digest(&database.commit_point()).unwrap()
+}
+
+fn reported(node: &mut TestNode, from: u64, report: DigestReport) {
+    node.handle_inputs([receive(from, report.encode()), Input::Tick]);
+}
+
+fn differing(report: DigestReport, by: u64) -> DigestReport {
+    let digest = report.digest + ContentDigest(by);
+    DigestReport { digest, ..report }
+}
+
+#[test]
+fn the_majoritys_digest_is_logged_with_the_changes_since() {
+    let (mut node, session, report) = surveying();
+    node.execute(session, "INSERT INTO t VALUES (1, 'meanwhile')");
+    reported(&mut node, 3, differing(report, 1));
+    node.commit_all();
+    assert_eq!(node.replica().logged_digest(report.database), None);
+    reported(&mut node, 2, report);
+    node.commit_all();
+    let own = digest_of(&node, report.database);
+    assert_ne!(own, report.digest);
+    assert_eq!(node.replica().logged_digest(report.database), Some(own));
+    assert!(node.replica().wrong_files().is_empty());
+}
+
+#[test]
+fn an_outvoted_leader_steps_down() {
+    let (mut node, _, report) = surveying();
+    for from in [2, 3] {
+        reported(&mut node, from, differing(report, 1));
+    }
+    assert_ne!(node.replica().consensus().role, Role::Leader);
+    assert_eq!(node.last(), report.index);
+    assert_eq!(node.replica().wrong_files().len(), 1);
+}
+
+#[test]
+fn without_a_majority_every_copy_stays_and_the_leader_warns() {
+    let (mut node, _, report) = surveying();
+    for from in [2, 3] {
+        reported(&mut node, from, differing(report, from));
+    }
+    node.wait(45);
+    node.commit_all();
+    assert_eq!(node.replica().disputed_databases(), ["app"]);
+    assert_eq!(node.replica().logged_digest(report.database), None);
+    assert!(node.replica().wrong_files().is_empty());
+}

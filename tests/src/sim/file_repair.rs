@@ -1,0 +1,173 @@
+//! Repairs wrong files with the steps of a real node, while commits and faults go on between them.
+
+use bytes::Bytes;
+use ringlite_raft::LogIndex;
+use ringlite_replica::{DatabaseId, Input};
+use ringlite_vfs::{FileCheck, PageNumber};
+
+use super::cluster::Cluster;
+use super::node::{Node, Process};
+use super::tally::Kind;
+
+/// Far fewer than in a real node, so that a small file needs several requests.
+const CHECKSUMS_MAX: u32 = 16;
+const PAGES_MAX: usize = 8;
+/// A step is given up after this many units of time.
+const TIMEOUT: u64 = 100;
+
+pub(crate) struct FileRepair {
+    database: DatabaseId,
+    source: usize,
+    step: Step,
+    /// The step waits until its node has applied this entry.
+    index_min: LogIndex,
+    ends_at: u64,
+}
+
+enum Step {
+    /// On the source.
+    ReadChecksums {
+        first: u32,
+    },
+    Compare {
+        first: u32,
+        page_count: u32,
+        checksums: Vec<u32>,
+    },
+    /// On the source.
+    ReadPages(FileCheck),
+    Write(FileCheck, Vec<(PageNumber, Bytes)>),
+}
+
+impl Cluster {
+    pub(super) fn repair_files(&mut self) {
+        for at in 0..self.nodes.len() {
+            let Some(process) = &mut self.nodes[at].process else {
+                continue;
+            };
+            let repair = match process.repair.take() {
+                Some(repair) => self.continue_repair(at, repair),
+                None => self.begin_repair(at),
+            };
+            self.nodes[at].running().repair = repair;
+        }
+    }
+
+    fn begin_repair(&mut self, at: usize) -> Option<FileRepair> {
+        let replica = self.nodes[at].process.as_ref()?.replica();
+        let files = replica.wrong_files();
+        let file = files.iter().find(|file| file.has_digest)?;
+        Some(FileRepair {
+            database: file.id,
+            source: self.random.below(self.nodes.len() as u64) as usize,
+            step: Step::ReadChecksums { first: 1 },
+            index_min: replica.serves_at().0,
+            ends_at: self.now + TIMEOUT,
+        })
+    }
+
+    /// Returns `None` once the repair has ended or failed.
+    fn continue_repair(&mut self, at: usize, repair: FileRepair) -> Option<FileRepair> {
+        let (id, source, now) = (repair.database, repair.source, self.now);
+        let is_cut = |link| self.network.is_cut(link, now);
+        let actor = match repair.step {
+            Step::ReadChecksums { .. } | Step::ReadPages(_) => source,
+            Step::Compare { .. } | Step::Write(..) => at,
+        };
+        if now >= repair.ends_at || is_cut((at, source)) || is_cut((source, at)) {
+            return None;
+        }
+        let node = &mut self.nodes[actor];
+        let applied = node.process.as_ref()?.replica().serves_at().0;
+        if applied < repair.index_min || now < node.stands_still_until {
+            return Some(repair);
+        }
+        let step = match repair.step {
+            Step::ReadChecksums { first } => read_checksums(node.running(), id, first)?,
+            Step::Compare {
+                first,
+                page_count,
+                checksums,
+            } => Step::ReadPages(compare(node, id, first, page_count, &checksums)?),
+            Step::ReadPages(check) => read_pages(node.running(), id, check)?,
+            Step::Write(check, pages) => write(node, id, &check, &pages)?,
+        };
+        Some(FileRepair {
+            step,
+            index_min: applied,
+            ends_at: now + TIMEOUT,
+            ..repair
+        })
+    }
+}
+
+fn read_checksums(source: &Process, id: DatabaseId, first: u32) -> Option<Step> {
+    let at = source.replica().database_of(id)?.commit_point;
+    let database = source.databases.sql.database(id).ok()?;
+    let past = database.past_state(&at).ok()?;
+    let checksums = database.checksums_at(&past, first..first + CHECKSUMS_MAX);
+    Some(Step::Compare {
+        first,
+        page_count: at.page_count(),
+        checksums: checksums.ok()?,
+    })
+}
+
+fn compare(
+    node: &mut Node,
+    id: DatabaseId,
+    first: u32,
+    page_count: u32,
+    checksums: &[u32],
+) -> Option<FileCheck> {
+    let process = node.running();
+    let file = process.replica().wrong_file(id)?;
+    if file.commit_point.is_none() {
+        let created = (process.databases.sql).create_database(id, &file.name, file.page_size);
+        process.answer(created.expect("a new file"));
+    }
+    let database = process.databases.sql.database(id).ok()?.clone();
+    database.correct_size(page_count).ok()?;
+    process.answer(Input::Opened {
+        database: id,
+        page_size: database.page_size(),
+        commit_point: database.commit_point(),
+    });
+    if checksums.is_empty() {
+        return finish(node, id, &file.name);
+    }
+    let at = process.replica().wrong_file(id)?.commit_point?;
+    let check = (database.pin(&at).ok()?).compare_file(first, checksums, PAGES_MAX);
+    check.ok()
+}
+
+fn read_pages(source: &Process, id: DatabaseId, check: FileCheck) -> Option<Step> {
+    let replica = source.replica();
+    let at = replica.database_of(id)?.commit_point;
+    let pinned = (source.databases.sql).pin_pages(id, &at, replica.serves_at().0);
+    let pages = pinned.ok()?.read(check.damaged()).ok()?;
+    (pages.len() == check.damaged().len()).then_some(Step::Write(check, pages))
+}
+
+fn write(
+    node: &mut Node,
+    id: DatabaseId,
+    check: &FileCheck,
+    pages: &[(PageNumber, Bytes)],
+) -> Option<Step> {
+    let pages = Vec::from_iter(pages.iter().map(|(number, page)| (*number, &page[..])));
+    let written = check.repair(&pages).ok()?;
+    node.tally.add(Kind::PageReplaced, written as u64);
+    let name = node.running().replica().wrong_file(id)?.name;
+    node.disk.files.note_safe(&name);
+    match check.next() {
+        Some(first) => Some(Step::ReadChecksums { first }),
+        None => finish(node, id, &name),
+    }
+}
+
+fn finish<T>(node: &mut Node, database: DatabaseId, name: &str) -> Option<T> {
+    node.disk.files.note_safe(name);
+    node.running().inbox.push_back(Input::Repaired { database });
+    None
+}

@@ -1,0 +1,130 @@
+//! An operator deletes or replaces a database file on a stopped node, which must notice that.
+
+use std::path::Path;
+
+use super::cluster::Cluster;
+use super::node::Node;
+use super::operation::{FLEETING, RESTORED};
+use super::random::Random;
+use super::settings::{Mode, Settings};
+use super::tally::Kind;
+
+const DATABASES: [&str; 2] = ["db0", "db1"];
+
+/// A database file and its checksums, as they were on some node.
+struct SavedCopy {
+    database: &'static str,
+    pages: Vec<u8>,
+    checksums: Vec<u8>,
+}
+
+pub(super) struct Mistakes {
+    /// The only node whose files are touched.
+    pub(super) victim: Option<usize>,
+    copies: Vec<SavedCopy>,
+    random: Random,
+}
+
+impl Mistakes {
+    pub(super) fn new(seed: u64, settings: &Settings) -> Self {
+        let mut random = Random::new(seed.rotate_left(16));
+        let can_repair = settings.mode == Mode::Recoverable && settings.size >= 3;
+        let is_free = !settings.churns && settings.scheme.is_none();
+        let has_victim = can_repair && is_free && random.per_mille(500);
+        Self {
+            victim: has_victim.then(|| random.below(settings.size as u64) as usize),
+            copies: Vec::new(),
+            random,
+        }
+    }
+}
+
+impl Cluster {
+    /// In each unit of time of a storm.
+    pub(super) fn make_mistakes(&mut self) {
+        let Some(victim) = self.mistakes.victim else {
+            return;
+        };
+        let random = &mut self.mistakes.random;
+        let database = random.one_of(&DATABASES);
+        let node = &self.nodes[victim];
+        match random.below(1_000) {
+            0..10 => self.mistakes.copies.extend(copy_of(node, database)),
+            10..13 if node.process.is_some() => self.crash(victim, false),
+            13..200 if node.process.is_none() && node.disk.has_digest_of(database) => {
+                self.replace_file(victim, database);
+            }
+            _ => {}
+        }
+    }
+
+    fn replace_file(&mut self, at: usize, database: &str) {
+        let Mistakes { copies, random, .. } = &mut self.mistakes;
+        let files = &mut self.nodes[at].disk.files;
+        files.note_safe(database);
+        let path = files.directory.join(database);
+        let checksums = path.with_extension("sum");
+        let copy = copies.get(random.below(copies.len() as u64 + 1) as usize);
+        let Some(copy) = copy else {
+            remove(&path);
+            return self.tally.count(Kind::FileDeleted);
+        };
+        let (length, kind) = match copy.database == database {
+            true if random.per_mille(300) => (copy.pages.len() / 2, Kind::FileTruncated),
+            true => (copy.pages.len(), Kind::OlderFile),
+            false => (copy.pages.len(), Kind::ForeignFile),
+        };
+        std::fs::write(&path, &copy.pages[..length]).expect("a file");
+        match kind == Kind::FileTruncated || random.per_mille(500) {
+            true => remove(&checksums),
+            false => std::fs::write(checksums, &copy.checksums).expect("a file"),
+        }
+        self.tally.count(kind);
+    }
+
+    /// No node takes a right file for a wrong one. The file of a dropped database may be missing
+    /// until the node has applied the drop again.
+    pub(super) fn check_wrong_files(&mut self, at: usize) {
+        if self.mistakes.victim == Some(at) || self.oracle.files_rot {
+            return;
+        }
+        for file in self.nodes[at].running().replica().wrong_files() {
+            let may_be_dropped = [FLEETING, RESTORED].contains(&file.name.as_str());
+            assert!(
+                may_be_dropped && file.commit_point.is_none(),
+                "node {at} takes a right file for a wrong one: {file:?}"
+            );
+        }
+    }
+
+    /// The nodes that have found a wrong file, and have not repaired it yet.
+    pub(super) fn with_wrong_files(&self) -> Vec<usize> {
+        let has_one = |at: &usize| {
+            let process = self.nodes[*at].process.as_ref();
+            process.is_some_and(|process| !process.replica().wrong_files().is_empty())
+        };
+        (0..self.nodes.len()).filter(has_one).collect()
+    }
+}
+
+/// It skips a file in the middle of a checkpoint, because no corrupt pages are repaired here.
+fn copy_of(node: &Node, name: &'static str) -> Option<SavedCopy> {
+    let process = node.process.as_ref()?;
+    let id = process.replica().find_database(name)?;
+    let database = process.databases.sql.database(id).ok()?;
+    if (database.scan_slices()).any(|slice| database.looks_corrupt(slice)) {
+        return None;
+    }
+    let path = node.disk.files.directory.join(name);
+    Some(SavedCopy {
+        database: name,
+        pages: std::fs::read(&path).ok()?,
+        checksums: std::fs::read(path.with_extension("sum")).ok()?,
+    })
+}
+
+fn remove(path: &Path) {
+    if path.exists() {
+        std::fs::remove_file(path).expect("a file");
+    }
+}

@@ -1,0 +1,188 @@
+//! Database files that an operator has deleted, or has replaced by an older copy or another one.
+
+use std::path::{Path, PathBuf};
+
+use ringlite::{Client, Value};
+use ringlite_tests::nodes::{Nodes, wait_until};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const SUFFIXES: [&str; 2] = ["", ".sum"];
+
+fn cluster(directory: &Path, roles: [usize; 3], arguments: &[&str]) -> Nodes {
+    let mut nodes = Nodes::start(PROGRAM, directory, arguments);
+    for _ in 1..roles.iter().sum() {
+        nodes.join();
+    }
+    nodes.wait_for_roles(roles);
+    for name in ["app", "other"] {
+        let mut client = session(&nodes, name);
+        client.execute("CREATE TABLE t (a)", &[]).unwrap();
+        add_rows(&nodes, name);
+    }
+    nodes
+}
+
+fn session(nodes: &Nodes, database: &str) -> Client {
+    wait_until("a session", || {
+        let mut client = nodes.leader();
+        client.open(database).map_err(|error| error.to_string())?;
+        Ok(client)
+    })
+}
+
+/// Adds 100 rows, and waits until all members have them.
+fn add_rows(nodes: &Nodes, database: &str) {
+    let sql = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100) \
+               INSERT INTO t SELECT randomblob(1000) FROM n";
+    session(nodes, database).execute(sql, &[]).unwrap();
+    nodes.assert_identical(database);
+}
+
+fn assert_rows(nodes: &Nodes, count: i64) {
+    let sql = "SELECT count(*) FROM t WHERE length(a) = 1000";
+    let found = session(nodes, "app").query(sql, &[]).unwrap();
+    assert_eq!(found.rows, [[Value::Integer(count)]]);
+}
+
+fn path_of(nodes: &Nodes, number: usize, name: &str) -> PathBuf {
+    nodes.nodes[number]
+        .data
+        .join("shard-0/databases")
+        .join(name)
+}
+
+/// The file of a database and that of its checksums.
+fn read(nodes: &Nodes, number: usize, database: &str) -> [Vec<u8>; 2] {
+    let path = |suffix| path_of(nodes, number, &format!("{database}{suffix}"));
+    SUFFIXES.map(|suffix| std::fs::read(path(suffix)).unwrap())
+}
+
+fn write(nodes: &Nodes, number: usize, files: &[Vec<u8>; 2]) {
+    for (suffix, bytes) in SUFFIXES.iter().zip(files) {
+        std::fs::write(path_of(nodes, number, &format!("app{suffix}")), bytes).unwrap();
+    }
+}
+
+/// Stops a node, and returns a copy of its database that lacks the last 100 rows.
+fn stop_with_older_copy(nodes: &mut Nodes, number: usize) -> [Vec<u8>; 2] {
+    nodes.stop(number);
+    let older = read(nodes, number, "app");
+    nodes.restart(number);
+    add_rows(nodes, "app");
+    nodes.stop(number);
+    older
+}
+
+fn wait_for_log(nodes: &Nodes, number: usize, words: &str, count: usize) {
+    wait_until(words, || {
+        let log = nodes.words(number);
+        (log.matches(words).count() >= count)
+            .then_some(())
+            .ok_or(log)
+    });
+}
+
+fn lead(nodes: &Nodes, number: usize) {
+    let address = &nodes.nodes[number].address;
+    wait_until("a transfer", || {
+        let finished = nodes.cluster(&["transfer", address]);
+        (nodes.leader().address() == address)
+            .then_some(())
+            .ok_or(finished.stderr)
+    });
+}
+
+#[test]
+fn a_voter_fetches_a_missing_older_or_foreign_file() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    for (round, mistake) in (1..).zip(["missing", "older", "foreign"]) {
+        let older = stop_with_older_copy(&mut nodes, 2);
+        match mistake {
+            "missing" => std::fs::remove_file(path_of(&nodes, 2, "app")).unwrap(),
+            "older" => write(&nodes, 2, &older),
+            _ => write(&nodes, 2, &read(&nodes, 2, "other")),
+        }
+        nodes.restart(2);
+        lead(&nodes, 2);
+        add_rows(&nodes, "app");
+        assert_rows(&nodes, 100 + 200 * round);
+        assert!(
+            nodes.words(2).contains("repaired database app"),
+            "{mistake}"
+        );
+    }
+}
+
+#[test]
+fn a_file_that_was_fetched_during_writes_is_right_after_a_restart() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    nodes.stop(2);
+    std::fs::remove_file(path_of(&nodes, 2, "app")).unwrap();
+    (session(&nodes, "app").execute("DELETE FROM t WHERE rowid > 50", &[])).unwrap();
+    nodes.restart(2);
+    nodes.assert_identical("app");
+    nodes.stop(2);
+    nodes.restart(2);
+    nodes.assert_identical("app");
+    assert!(!nodes.words(2).contains("is wrong"), "{}", nodes.words(2));
+}
+
+#[test]
+fn a_sole_voter_fetches_its_file_from_a_standby() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 1, 0], &[]);
+    let older = stop_with_older_copy(&mut nodes, 0);
+    write(&nodes, 0, &older);
+    nodes.restart(0);
+    add_rows(&nodes, "app");
+    assert_rows(&nodes, 300);
+}
+
+#[test]
+fn a_single_node_refuses_an_older_file_and_both_remedies_work() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let older = stop_with_older_copy(&mut nodes, 0);
+    let right = read(&nodes, 0, "app");
+    let refuse = |nodes: &mut Nodes, count| {
+        write(nodes, 0, &older);
+        nodes.restart(0);
+        wait_for_log(nodes, 0, "remove app.sum", count);
+        nodes.kill(0);
+    };
+    refuse(&mut nodes, 1);
+    write(&nodes, 0, &right);
+    nodes.restart(0);
+    assert_rows(&nodes, 200);
+    nodes.stop(0);
+
+    let refusals = nodes.words(0).matches("remove app.sum").count();
+    refuse(&mut nodes, refusals + 1);
+    std::fs::remove_file(path_of(&nodes, 0, "app.sum")).unwrap();
+    nodes.restart(0);
+    add_rows(&nodes, "app");
+    nodes.stop(0);
+    nodes.restart(0);
+    assert_rows(&nodes, 200);
+}
+
+#[test]
+fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--format-level-max", "9"]);
+    let older = stop_with_older_copy(&mut nodes, 2);
+    write(&nodes, 2, &older);
+    nodes.set_arguments(&[]);
+    for number in [0, 1] {
+        nodes.stop(number);
+    }
+    for number in [2, 0, 1] {
+        nodes.restart(number);
+    }
+    wait_for_log(&nodes, 2, "repaired database app", 1);
+    lead(&nodes, 2);
+    add_rows(&nodes, "app");
+    assert_rows(&nodes, 300);
+}

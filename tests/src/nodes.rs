@@ -169,6 +169,12 @@ impl Nodes {
         finished
     }
 
+    /// Whether a node's process has ended by itself.
+    pub fn has_exited(&mut self, number: usize) -> bool {
+        let child = self.nodes[number].child.as_mut();
+        child.is_some_and(|child| matches!(child.try_wait(), Ok(Some(_))))
+    }
+
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, number: usize) {
         if let Some(mut child) = self.nodes[number].child.take() {

@@ -1,6 +1,9 @@
 //! Database files that an operator has deleted, or has replaced by an older copy or another one.
 
+mod table;
+
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ringlite::{Client, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -166,6 +169,30 @@ fn a_single_node_refuses_an_older_file_and_both_remedies_work() {
     nodes.stop(0);
     nodes.restart(0);
     assert_rows(&nodes, 200);
+}
+
+#[test]
+fn a_single_node_does_not_mix_an_older_file_with_its_log() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let older = stop_with_older_copy(&mut nodes, 0);
+    nodes.restart(0);
+    (session(&nodes, "app").execute("UPDATE t SET a = 1 WHERE rowid = 1", &[])).unwrap();
+    nodes.kill(0);
+    write(&nodes, 0, &older);
+    std::fs::remove_file(path_of(&nodes, 0, "app.sum")).unwrap();
+    nodes.restart(0);
+    wait_for_log(&nodes, 0, "move app out of the directory", 1);
+    nodes.kill(0);
+
+    let moved = directory.path().join("moved");
+    std::fs::rename(path_of(&nodes, 0, "app"), &moved).unwrap();
+    nodes.recover(0);
+    nodes.restart(0);
+    let mut restore = Command::new(PROGRAM);
+    restore.args(["restore", nodes.leader().address(), "app"]);
+    assert!(restore.arg(moved).status().unwrap().success());
+    assert_rows(&nodes, 100);
 }
 
 #[test]

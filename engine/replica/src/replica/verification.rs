@@ -161,7 +161,8 @@ impl Replica {
         let has_standby = members.filter(|it| it.role.replicates()).count() > 1;
         let files = catalogue.wrong_files();
         let lost = Vec::from_iter(files.filter(|file| !(has_standby && file.has_digest)));
-        if lost.iter().any(|file| !file.is_vouched_for) {
+        // Pending changes would mix with the pages of another state.
+        if (lost.iter()).any(|file| !file.is_vouched_for || file.has_pending_changes) {
             // All at once, because the checksums that this start has rebuilt vouch for nothing.
             let reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
             return context.effects.push_back(Effect::Halt { reason });
@@ -181,25 +182,26 @@ fn refusal(file: &WrongFile) -> String {
     match file.commit_point {
         None => format!(
             "the file of database {name:?} is gone from this node's directory, and cannot be \
-             rebuilt from the log: put the file back if it was only moved. Otherwise drop the \
-             database with `ringlite recover`, and load its backup with `ringlite restore`"
+             rebuilt from the log: put the file back if it was only moved, after removing any \
+             other file of that name. Otherwise drop the database with `ringlite recover`, and \
+             load its backup with `ringlite restore`"
         ),
         Some(_) => {
             let otherwise = match file.has_pending_changes {
-                // They would be applied to the wrong pages.
                 true => format!(
-                    "Otherwise move {name} out of the directory, drop the database with `ringlite \
-                     recover`, and load that file with `ringlite restore`"
+                    "If only the checksums are wrong, remove them. Otherwise move {name} out of \
+                     the directory, drop the database with `ringlite recover`, and load that file \
+                     or a backup with `ringlite restore`"
                 ),
                 false => format!(
-                    "To use the file {name} as it is, without the changes that it lacks, remove \
-                     {name}.sum"
+                    "If {name} is a complete database, and you accept the loss of the changes \
+                     that it lacks, remove {name}.sum"
                 ),
             };
             format!(
-                "the files of database {name:?} do not match this node's log, so they are an \
-                 older copy, or belong to another database: put the right {name} and {name}.sum \
-                 back. {otherwise}"
+                "the files of database {name:?} do not match this node's log, so they are \
+                 truncated, an older copy, or another database's: put the right {name} and \
+                 {name}.sum back. {otherwise}"
             )
         }
     }

@@ -408,12 +408,13 @@ impl Cluster {
     }
 
     /// Between two moments without clients nothing was written. The leader may still have changed a
-    /// role, and handed over for it; no database is changed by that.
+    /// role, handed over for it, or logged a digest; no database is changed by that.
     fn check_calm(&self, at: usize, from: LogIndex, to: LogIndex) {
         for index in from.0 + 1..=to.0 {
             let entry = self.nodes[at].told.entries.get(&LogIndex(index));
             let is_quiet = entry.is_some_and(|entry| {
                 matches!(entry.kind, EntryKind::Configuration | EntryKind::Noop)
+                    || entry.is_about_digests
             });
             assert!(is_quiet, "the log moves without a client: {entry:?}");
         }

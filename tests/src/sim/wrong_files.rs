@@ -1,6 +1,9 @@
 //! An operator deletes or replaces a database file on a stopped node, which must notice that.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+
+use ringlite_replica::DatabaseId;
 
 use super::cluster::Cluster;
 use super::node::Node;
@@ -22,6 +25,8 @@ pub(super) struct Mistakes {
     /// The only node whose files are touched.
     pub(super) victim: Option<usize>,
     copies: Vec<SavedCopy>,
+    /// The databases whose files a node has removed itself before a crash.
+    dropped: BTreeSet<(usize, DatabaseId)>,
     random: Random,
 }
 
@@ -34,6 +39,7 @@ impl Mistakes {
         Self {
             victim: has_victim.then(|| random.below(settings.size as u64) as usize),
             copies: Vec::new(),
+            dropped: BTreeSet::new(),
             random,
         }
     }
@@ -82,16 +88,19 @@ impl Cluster {
         self.tally.count(kind);
     }
 
-    /// No node takes a right file for a wrong one. The file of a dropped database may be missing
-    /// until the node has applied the drop again.
+    /// No node takes a right file for a wrong one. The file of a dropped database may be missing,
+    /// or under repair, until the node has applied the drop again.
     pub(super) fn check_wrong_files(&mut self, at: usize) {
         if self.mistakes.victim == Some(at) || self.oracle.files_rot {
             return;
         }
         for file in self.nodes[at].running().replica().wrong_files() {
             let may_be_dropped = [FLEETING, RESTORED].contains(&file.name.as_str());
+            if may_be_dropped && file.commit_point.is_none() {
+                self.mistakes.dropped.insert((at, file.id));
+            }
             assert!(
-                may_be_dropped && file.commit_point.is_none(),
+                self.mistakes.dropped.contains(&(at, file.id)),
                 "node {at} takes a right file for a wrong one: {file:?}"
             );
         }

@@ -33,12 +33,17 @@ use switch::Switch;
 use super::random::Random;
 use super::tally::{Kind, Tally};
 
+/// The tags of the sections that request and set a content digest.
+const DIGEST_TAGS: [u8; 2] = [12, 13];
+
 /// What the checkers keep of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) term: Term,
     pub(crate) kind: EntryKind,
     pub(crate) crc: u32,
+    /// Whether it requests or sets content digests, which a leader does without a client.
+    pub(crate) is_about_digests: bool,
 }
 
 impl Held {
@@ -47,6 +52,8 @@ impl Held {
             term: entry.term,
             kind: entry.kind,
             crc: crc32fast::hash(&entry.payload),
+            is_about_digests: entry.kind == EntryKind::Data
+                && (entry.payload.first()).is_some_and(|tag| DIGEST_TAGS.contains(tag)),
         }
     }
 }

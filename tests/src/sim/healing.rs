@@ -284,8 +284,10 @@ impl Cluster {
     /// Once all is well everything ends, works and agrees.
     pub(crate) fn check(&mut self) {
         self.check_liveness();
+        // A spare receives no entries, so its files stay as they are.
         self.settle("the repair of files", |cluster| {
-            cluster.with_wrong_files().is_empty()
+            let sound = cluster.sound();
+            (cluster.with_wrong_files().iter()).all(|at| !sound.contains(at))
         });
         self.settle("the operations", |cluster| {
             cluster.clients.iter().all(Client::is_idle)

@@ -272,7 +272,7 @@ fn read_until_repaired(cluster: &mut LocalCluster, id: usize, told_before: usize
             assert_eq!(found.digest, expected.digest, "{what}");
         }
         let told = std::fs::read_to_string(cluster.log_of(id)).unwrap();
-        if told[told_before..].contains("corrupt pages replaced: 1\n") {
+        if told[told_before..].contains(" pages replaced: 1\n") {
             return;
         }
         assert!(
@@ -300,6 +300,8 @@ fn copy_directory(from: &Path, to: &Path) {
 fn is_mended(told: &str) -> bool {
     let words = [
         " is corrupt",
+        // With a corrupt checksum, the file does not match its content digest.
+        " is wrong",
         "one of the two copies",
         // If what lies behind it is void, nothing proves that it was durable.
         "truncated the incomplete end",

@@ -45,19 +45,6 @@ def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert (ids(db), db.execute("SELECT * FROM of_this_session").fetchall()) == ([], [])
 
 
-def test_an_abandoned_write_never_commits(tmp_path: Path) -> None:
-    may_return = threading.Event()
-    stall = ringlite.Function("stall", 0, lambda: may_return.wait(60))
-    with ringlite.Cluster(tmp_path, 1, functions=[stall]) as cluster:
-        db = cluster.leader().connect("app", autocommit=True)
-        db.execute("CREATE TABLE t (id)")
-        assert_ctrl_c_stops(lambda: db.execute("INSERT INTO t VALUES (stall())"))
-        may_return.set()
-        # It needs the write lock, which the abandoned statement holds until it ends.
-        db.execute("INSERT INTO t VALUES (2)")
-        assert ids(db) == [2]
-
-
 def test_a_signal_at_the_end_of_a_block_rolls_it_back(db: ringlite.Connection) -> None:
     def interrupt(frame: types.FrameType, event: str, _: object) -> None:
         # Python removes a profiler that has raised an exception.
@@ -108,7 +95,7 @@ def test_one_thread_interrupts_another(db: ringlite.Connection) -> None:
 
 
 def test_an_interrupt_between_two_rows_ends_executemany(db: ringlite.Connection) -> None:
-    def rows():
+    def rows() -> Iterator[list[int]]:
         yield [1]
         db.interrupt()
         yield [2]

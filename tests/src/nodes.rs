@@ -169,7 +169,7 @@ impl Nodes {
         finished
     }
 
-    /// Whether a node's process has ended by itself.
+    /// Whether a node's process has exited without being stopped.
     pub fn has_exited(&mut self, number: usize) -> bool {
         let child = self.nodes[number].child.as_mut();
         child.is_some_and(|child| matches!(child.try_wait(), Ok(Some(_))))

@@ -1,4 +1,4 @@
-//! Repairs wrong files with the steps of a real node, while commits and faults go on between them.
+//! Repairs wrong files with the steps of a real node, interleaved with commits and faults.
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;

@@ -102,7 +102,8 @@ impl JointCommits {
             joint.is_vetoed.swap(false, Ordering::Relaxed)
                 || joint.are_commits_forbidden.load(Ordering::Relaxed)
                 || joint.watch.has_failed_comparison()
-                || joint.watch.is_abandoned()
+                // SQLite makes no check between a statement's last function call and its commit.
+                || joint.watch.is_stopped()
                 || !joint.begin(is_written)
         }))
     }

@@ -287,13 +287,8 @@ impl Watch {
         self.may_block.store(may_block, Ordering::Relaxed);
     }
 
-    fn is_stopped(&self) -> bool {
+    pub(super) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed) != 0
-    }
-
-    /// Whether the run was stopped, and no caller will learn its result.
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.is_stopped() && *self.caller() == Caller::Gone
     }
 
     /// The time since the start of the run.

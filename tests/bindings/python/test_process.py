@@ -45,6 +45,21 @@ def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert (ids(db), db.execute("SELECT * FROM of_this_session").fetchall()) == ([], [])
 
 
+@pytest.mark.parametrize("returning", ["", "RETURNING zeroblob(2000000)"])
+def test_an_abandoned_write_never_commits(tmp_path: Path, returning: str) -> None:
+    may_return = threading.Event()
+    stall = ringlite.Function("stall", 0, lambda: may_return.wait(60))
+    with ringlite.Cluster(tmp_path, 1, functions=[stall]) as cluster:
+        db = cluster.leader().connect("app", autocommit=True)
+        db.execute("CREATE TABLE t (id)")
+        assert_ctrl_c_stops(lambda: db.execute(f"INSERT INTO t VALUES (stall()) {returning}"))
+        assert ids(db) == []
+        may_return.set()
+        # It needs the write lock, which the abandoned statement holds until it ends.
+        db.execute("INSERT INTO t VALUES (2)")
+        assert ids(db) == [2]
+
+
 def test_a_signal_at_the_end_of_a_block_rolls_it_back(db: ringlite.Connection) -> None:
     def interrupt(frame: types.FrameType, event: str, _: object) -> None:
         # Python removes a profiler that has raised an exception.

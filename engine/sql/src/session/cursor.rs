@@ -75,7 +75,9 @@ impl Cursor {
             self.read.iter_mut().for_each(|read| read.add(&row));
             rows.push(row);
             bytes += row_bytes;
-            if matches!(self.limit, RowLimit::Batches { bytes: limit } if bytes >= limit) {
+            let is_full = matches!(self.limit, RowLimit::Batches { bytes: max } if bytes >= max);
+            // A stopped write continues until it fails, since a reset would commit it.
+            if is_full && !(writes && connection.watch().is_stopped()) {
                 // Before the pause below, during which the run would hold a huge row that no memory
                 // budget counts.
                 break;

@@ -70,6 +70,8 @@ pub struct Raft {
     /// The index up to which all voters and standbys are known to have a durable log. It is a hint
     /// for cache eviction and log compaction, and never above this node's commit or durable index.
     matched_by_all: LogIndex,
+    /// See [`Raft::committed_by_others`].
+    committed_by_others: LogIndex,
     /// This node was a member in some configuration of its log.
     was_member: bool,
     /// A committed entry as of which this node is not a member, as reported by a peer.
@@ -143,6 +145,7 @@ impl Raft {
             follower_reads: FollowerReads::new(config.seed),
             round: 0,
             matched_by_all: LogIndex::ZERO,
+            committed_by_others: LogIndex::ZERO,
             was_member: log.has_configuration(|known| config.own_role(known).is_some()),
             reported_removal: None,
             is_retiring: false,
@@ -319,6 +322,12 @@ impl Raft {
     /// [`Status::durable`].
     pub fn durable(&self) -> LogIndex {
         self.io.durable()
+    }
+
+    /// An index up to which a quorum without this node is known to hold the log: a leader had
+    /// committed it before this node could acknowledge it.
+    pub fn committed_by_others(&self) -> LogIndex {
+        self.committed_by_others
     }
 
     /// The current status. Most fields have to be computed, so the frequently needed ones also have

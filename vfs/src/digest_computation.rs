@@ -15,9 +15,10 @@ impl Database {
     /// The digest of the database as of the commit `at`. It reads only the checksums near the pages
     /// that are in the WAL.
     ///
-    /// Fails like [`Database::read_pages_at`].
+    /// Fails like [`Database::read_pages_at`], and if the file is truncated.
     pub fn content_digest(&self, at: &CommitPoint) -> Result<ContentDigest, VfsError> {
         let (past, page_count) = (self.past_state(at)?, at.page_count());
+        self.check_length(&past)?;
         let mut digest = ContentDigest::default();
         for block in 0..=block_of(PageNumber(page_count)) {
             let numbers = pages_of_block(block);
@@ -33,6 +34,18 @@ impl Database {
             }
         }
         Ok(digest)
+    }
+
+    /// A page beyond the end of the file must be in the WAL, or be zeros.
+    fn check_length(&self, past: &PastState) -> Result<(), VfsError> {
+        let mut page = vec![0; self.page_size().as_usize()];
+        for before in self.inner.file.stored_pages()?..past.page_count() {
+            let number = before + 1;
+            if past.in_wal(number..number + 1).is_empty() {
+                self.inner.file.read_page(PageNumber(number), &mut page)?;
+            }
+        }
+        Ok(())
     }
 
     /// The CRC-32 of each of the pages `numbers` of a past state, up to its size. `numbers` must

@@ -87,7 +87,7 @@ impl MainFile {
         };
         let sums = PageSums::open(directory, name, page_size)?;
         // A truncated file keeps the size that its checksums record. The missing pages then fail
-        // their checks, and are repaired like other corrupt pages.
+        // their checks.
         let checksummed_bytes = sums.page_count()? * u64::from(page_size.bytes());
         Ok(MainFile {
             sums,
@@ -115,6 +115,14 @@ impl MainFile {
     /// Its size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Acquire)
+    }
+
+    /// The number of whole pages that it really has, which is lower after a truncation.
+    pub(crate) fn stored_pages(&self) -> Result<u32, VfsError> {
+        let metadata = self.file.metadata();
+        let metadata = metadata.map_err(|source| VfsError::io("examine", &self.path, source))?;
+        let pages = metadata.len() / u64::from(self.page_size.bytes());
+        Ok(u32::try_from(pages).unwrap_or(u32::MAX))
     }
 
     /// Like [`MainFile::read_page`], but from the shared page cache if it was read recently.

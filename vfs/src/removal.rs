@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::creation::validate_database_name;
 use crate::database::{Database, DatabaseInner};
@@ -24,10 +24,7 @@ impl Vfs {
         validate_database_name(name)?;
         // Held until the end, so that the name cannot be opened meanwhile.
         let mut databases = lock(&self.inner.databases);
-        let open = databases.remove(name).and_then(|open| open.upgrade());
-        if let Some(open) = open {
-            open.end();
-        }
+        end(databases.remove(name));
         let directory = &self.inner.options.directory;
         let path = directory.join(name);
         match fs::remove_file(&path) {
@@ -36,6 +33,18 @@ impl Vfs {
             Err(source) => return Err(VfsError::io("remove", &path, source)),
         }
         page_sums::remove(directory, name)
+    }
+
+    /// Like [`Vfs::remove`], but the files stay, and can be opened again. Do not
+    /// [free](Database::free) its handles, which would empty the file.
+    pub fn close(&self, name: &str) {
+        end(lock(&self.inner.databases).remove(name));
+    }
+}
+
+fn end(database: Option<Weak<DatabaseInner>>) {
+    if let Some(open) = database.and_then(|database| database.upgrade()) {
+        open.end();
     }
 }
 

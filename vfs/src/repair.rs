@@ -103,6 +103,19 @@ impl Database {
         self.inner.clear_corruption();
     }
 
+    /// Whether the page at this offset of the file is corrupt or unreadable. It may still have an
+    /// intact image in the WAL. This blocks.
+    pub fn is_corrupt_at(&self, offset: u64) -> bool {
+        let mut page = vec![0; self.page_size().as_usize()];
+        let number = u32::try_from(offset / page.len() as u64 + 1).map(PageNumber);
+        number.is_ok_and(|number| self.inner.file.read_page(number, &mut page).is_err())
+    }
+
+    /// The size that the file has, unless it was truncated.
+    pub fn expected_file_bytes(&self) -> u64 {
+        self.inner.file.bytes()
+    }
+
     /// Gives a wrong file the size that it has on another replica. It does nothing if a commit has
     /// been applied since the database was opened, because each commit sets the size.
     ///
@@ -155,8 +168,10 @@ impl FileCheck {
     /// Fails with [`VfsError::InvalidPages`] if an image does not have the page size, with
     /// [`VfsError::Removed`], or with an IO error.
     pub fn repair(&self, pages: &[(PageNumber, &[u8])]) -> Result<usize, VfsError> {
-        let changed = self.changed_since()?;
         let inner = &*self.pin.database.inner;
+        // Once the database is closed, another handle may own its file.
+        let maintenance = lock(&inner.maintenance);
+        let changed = self.changed_since()?;
         let mut repaired = 0;
         for (number, page) in pages {
             if page.len() != inner.page_size.as_usize() {
@@ -171,6 +186,7 @@ impl FileCheck {
                 repaired += 1;
             }
         }
+        drop(maintenance);
         inner.file.sync()?;
         Ok(repaired)
     }

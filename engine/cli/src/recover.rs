@@ -52,6 +52,7 @@ pub(crate) enum RecoverError {
 /// If it is not possible, not needed, or not confirmed. The caller prints it.
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
+    (forced.iter()).try_for_each(ForcedRecovery::require_complete_files)?;
     // An earlier attempt may have been interrupted between two shards.
     forced.retain(|shard| !shard.is_unnecessary());
     if forced.is_empty() {

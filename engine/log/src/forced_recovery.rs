@@ -190,6 +190,26 @@ impl ForcedRecovery {
         !is_lost && self.fault().is_none() && has_whole_databases
     }
 
+    /// Checks that the node was not overwriting its database files.
+    ///
+    /// # Errors
+    /// It was, so that a file may mix the pages of several states.
+    pub fn require_complete_files(&self) -> Result<(), StorageError> {
+        let kept = self.recovered.manifest.databases.iter();
+        let kept = kept.filter(|file| self.missing.iter().all(|at| at.id != file.id));
+        let names = Vec::from_iter(kept.filter(|it| it.is_incomplete).map(|it| &it.name));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let what = format!(
+            "this node had not finished fetching the databases {names:?} from the other members, \
+             so their files are unusable: recover another member. If there is none, move these \
+             files out of {}, recover again, and restore the databases from a backup",
+            self.directory.databases().display()
+        );
+        Err(impossible(self.directory.data(), what))
+    }
+
     /// The last entry that is kept.
     pub fn last(&self) -> LogIndex {
         self.recovered.log().last

@@ -16,7 +16,7 @@ use ringlite_replica::writes::SavedWrites;
 use super::{StorageError, redundant_copies};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
-/// The version of a manifest in which a database has a digest.
+/// The version of a manifest in which a database has a digest, or is incomplete.
 pub(super) const VERSION: u32 = 4;
 const VERSION_WITH_WRITES: u32 = 3;
 const VERSION_WITHOUT_WRITES: u32 = 2;
@@ -115,7 +115,12 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
 /// The lowest version that can hold these, so that older releases can still read it.
 fn version_for(databases: &[DatabaseFile], writes: &[u8]) -> u32 {
     match writes {
-        _ if databases.iter().any(|it| it.digest.is_some()) => VERSION,
+        _ if databases
+            .iter()
+            .any(|it| it.digest.is_some() || it.is_incomplete) =>
+        {
+            VERSION
+        }
         [] => VERSION_WITHOUT_WRITES,
         _ => VERSION_WITH_WRITES,
     }

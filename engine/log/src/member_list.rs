@@ -85,6 +85,7 @@ pub fn request_recovery(root: &Path, members: Vec<ListedMember>) -> Result<(), S
         return Err(impossible(root, "the list of members is empty"));
     }
     let plan = plan(root)?;
+    plan.require_complete_files()?;
     if !plan.is_intact() {
         let root_name = root.display();
         let what = format!("it is corrupt: first run `ringlite recover {root_name}`");

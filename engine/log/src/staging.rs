@@ -118,7 +118,8 @@ impl StagingArea {
         }
     }
 
-    fn directory(&self) -> PathBuf {
+    /// The directory of the staged files.
+    pub fn directory(&self) -> PathBuf {
         self.shard.join(DIRECTORY)
     }
 
@@ -194,8 +195,9 @@ impl StagingArea {
     }
 
     /// Renames the staged files to the databases that `manifest` lists, and removes all other
-    /// databases. The manifest must be durable with `installs` set, and no database may be open. It
-    /// is safe to call again after an interruption. The result is durable on return.
+    /// databases. Incomplete ones keep the files that they have. The manifest must be durable with
+    /// `installs` set, and no database may be open. It is safe to call again after an interruption.
+    /// The result is durable on return.
     ///
     /// # Errors
     /// A file is neither staged nor installed, or the file system reports an error.
@@ -218,6 +220,9 @@ impl StagingArea {
             let from = self.directory().join(file.name());
             let to = databases.join(&name);
             names.insert(OsString::from(name));
+            if database.is_incomplete {
+                continue;
+            }
             match std::fs::rename(&from, &to) {
                 Err(error) if error.kind() == ErrorKind::NotFound && to.exists() => {}
                 Err(error) => return failed("install", &from, error),

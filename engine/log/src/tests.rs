@@ -152,6 +152,7 @@ pub(super) fn database(id: u64, name: &str, (applied, target): (u64, u64)) -> Da
         applied: LogIndex(applied),
         target: LogIndex(target),
         digest: None,
+        is_incomplete: false,
     }
 }
 

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! If both nodes understand format level 5, the member responds with Compare instead of Resume and
-//! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk.
+//! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk. From
+//! level 10, an offer states the size of the databases, and the member may respond with NoSpace.
 //!
 //! ```text
 //! a node with corrupt pages                another node
@@ -68,7 +69,7 @@ pub enum Frame {
         /// The file's length.
         bytes: u64,
     },
-    /// The file's database was dropped during the transfer, so the file will not be sent.
+    /// The file will not be sent: the head omits it, or its database was dropped meanwhile.
     FileGone {
         /// The file's number.
         file: u32,
@@ -141,6 +142,8 @@ pub enum Frame {
         /// The CRC-32 of as many pages as the node has chosen; none if the database is shorter.
         checksums: Vec<u32>,
     },
+    /// The member has no space for a second copy of the databases. From format level 10 on.
+    NoSpace,
 }
 
 /// Why bytes are not a valid frame.
@@ -171,7 +174,7 @@ impl Frame {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = begin(self.type_byte());
         match self {
-            Frame::Offer(head) => put_head(&mut out, head),
+            Frame::Offer(head) => put_offer(&mut out, head),
             Frame::Chunk {
                 file,
                 offset,
@@ -195,7 +198,7 @@ impl Frame {
             } => put_hashes(&mut out, *at, *is_last, hashes),
             Frame::Delta(delta) => put_delta(&mut out, delta),
             Frame::Received { bytes } => out.put_u64_le(*bytes),
-            Frame::Done => {}
+            Frame::Done | Frame::NoSpace => {}
             Frame::Refused { reason } => {
                 let end = reason.floor_char_boundary(REASON_BYTES_MAX);
                 out.put_slice(&reason.as_bytes()[..end]);
@@ -235,7 +238,7 @@ impl Frame {
 
     fn type_byte(&self) -> u8 {
         match self {
-            Frame::Offer(_) => 1,
+            Frame::Offer(head) if head.bytes == 0 => 1,
             Frame::Chunk { .. } => 2,
             Frame::FileEnd { .. } => 3,
             Frame::FileGone { .. } => 4,
@@ -251,6 +254,8 @@ impl Frame {
             Frame::Delta(_) => 14,
             Frame::AskChecksums { .. } => 15,
             Frame::Checksums { .. } => 16,
+            Frame::Offer(_) => 17,
+            Frame::NoSpace => 18,
         }
     }
 
@@ -379,6 +384,8 @@ fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameErro
             page_count: body.try_get_u32_le().ok().filter(|count| *count > 0)?,
             checksums: take_numbers(&mut body)?,
         },
+        17 => Frame::Offer(take_sized_offer(&mut body)?),
+        18 => Frame::NoSpace,
         _ => return Some(Err(FrameError::Unknown)),
     };
     body.is_empty().then_some(Ok(frame))
@@ -478,6 +485,22 @@ fn take_delta(body: &mut Bytes) -> Option<Delta> {
     is_valid.then_some(delta)
 }
 
+fn put_offer(out: &mut Vec<u8>, head: &SnapshotHead) {
+    if head.bytes > 0 {
+        out.put_u64_le(head.bytes);
+        out.put_u8(head.overwrites.into());
+    }
+    put_head(out, head);
+}
+
+fn take_sized_offer(body: &mut Bytes) -> Option<SnapshotHead> {
+    Some(SnapshotHead {
+        bytes: body.try_get_u64_le().ok().filter(|bytes| *bytes > 0)?,
+        overwrites: take_flag(body)?,
+        ..take_head(body)?
+    })
+}
+
 /// Encodes a head. A member also stores these bytes with the staged files.
 pub fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
     let configuration = head.configuration.encode();
@@ -529,6 +552,8 @@ pub fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
         configuration,
         databases,
         writes: SavedWrites::parse(body.split_off(0))?,
+        bytes: 0,
+        overwrites: false,
     })
 }
 

@@ -23,7 +23,13 @@ pub struct DatabaseFile {
     pub target: LogIndex,
     /// The log's digest of the database as of `applied`, if it has one.
     pub digest: Option<ContentDigest>,
+    /// Whether a snapshot has omitted the file, so that the member's own takes its place. A
+    /// manifest keeps this mark until the file matches the digest.
+    pub is_incomplete: bool,
 }
+
+const HAS_DIGEST: u16 = 1;
+const IS_INCOMPLETE: u16 = 2;
 
 impl DatabaseFile {
     /// Appends its record, which is the same in a manifest and in a snapshot's head.
@@ -34,7 +40,10 @@ impl DatabaseFile {
         out.put_u64_le(self.target.0);
         out.put_u32_le(self.page_size.bytes());
         out.put_u16_le(name.len() as u16);
-        out.put_u16_le(self.digest.is_some().into());
+        let flag = |is_set: bool, flag: u16| u16::from(is_set) * flag;
+        out.put_u16_le(
+            flag(self.digest.is_some(), HAS_DIGEST) | flag(self.is_incomplete, IS_INCOMPLETE),
+        );
         out.put_slice(name);
         out.extend(self.digest.iter().flat_map(|digest| digest.0.to_le_bytes()));
     }
@@ -46,11 +55,11 @@ impl DatabaseFile {
         let target = LogIndex(from.try_get_u64_le().ok()?);
         let page_size = PageSize::new(from.try_get_u32_le().ok()?).ok()?;
         let mut name = vec![0; from.try_get_u16_le().ok()?.into()];
-        let has_digest = from.try_get_u16_le().ok()?;
+        let flags = from.try_get_u16_le().ok()?;
         from.try_copy_to_slice(&mut name).ok()?;
-        let digest = match has_digest {
+        let digest = match flags & !IS_INCOMPLETE {
             0 => None,
-            1 => Some(ContentDigest(from.try_get_u64_le().ok()?)),
+            HAS_DIGEST => Some(ContentDigest(from.try_get_u64_le().ok()?)),
             _ => return None,
         };
         (applied <= target).then_some(Self {
@@ -60,6 +69,7 @@ impl DatabaseFile {
             applied,
             target,
             digest,
+            is_incomplete: flags & IS_INCOMPLETE != 0,
         })
     }
 }
@@ -78,6 +88,11 @@ pub struct SnapshotHead {
     pub databases: Vec<DatabaseFile>,
     /// The table of writes, as of the base or a later entry.
     pub writes: SavedWrites,
+    /// The size of the databases at the start of the copy; 0 below format level 10.
+    pub bytes: u64,
+    /// Whether it omits all files, because the member has no space for a second copy. The member
+    /// then overwrites its own files, by repairing them.
+    pub overwrites: bool,
 }
 
 impl SnapshotHead {
@@ -107,6 +122,6 @@ pub enum SnapshotOutcome {
     Installed,
     /// The node already has all of its contents.
     NotNeeded,
-    /// The node follows no leader at the moment. The sender may retry.
+    /// The node follows no leader, or lacks a file that the snapshot omits. The sender may retry.
     Rejected,
 }

@@ -244,6 +244,13 @@ pub enum Input {
         /// Whether the member has installed it or did not need it. Otherwise it was abandoned.
         is_installed: bool,
     },
+    /// [`Effect::SendSnapshot`] has ended, because the member has no space for a second copy.
+    SnapshotDoesNotFit {
+        /// The recipient.
+        to: NodeId,
+        /// The snapshot.
+        id: SnapshotId,
+    },
     /// All files of a snapshot have arrived, and are durable and unused. No other snapshot arrives
     /// before [`Effect::SnapshotEnded`] reports the outcome.
     SnapshotArrived {

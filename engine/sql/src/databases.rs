@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    DatabaseEffect, DatabaseId, Error, Input,
+    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input,
     deltas::Bases,
     payload::{DatabaseChange, RestoreId},
     request::Digest,
@@ -165,13 +165,13 @@ impl Sql {
                 source,
             })?;
         if belongs_to_another {
-            warn!("the file of database {name:?} has already been replaced");
+            debug!("the file of database {name:?} has already been replaced");
             return Ok(None);
         }
         match self.vfs.reopen(name, page_size) {
             Ok(database) => Ok(Some(self.opened(id, database))),
             Err(VfsError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-                warn!("the file of database {name:?} is gone");
+                debug!("the file of database {name:?} is gone");
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -243,8 +243,14 @@ impl Sql {
         Ok(removed)
     }
 
-    /// Like [`Sql::remove_database`], for all databases.
-    pub fn remove_databases(&mut self) -> Result<Vec<Database>, VfsError> {
+    /// Like [`Sql::remove_database`], for all databases, before those of a snapshot replace them.
+    /// The files that it omits are only closed.
+    pub fn remove_databases(&mut self, new: &[DatabaseFile]) -> Result<Vec<Database>, VfsError> {
+        for omitted in new.iter().filter(|file| file.is_incomplete) {
+            self.vfs.close(&omitted.name);
+            self.databases.remove(&omitted.id);
+            self.remove_database(omitted.id)?;
+        }
         let ids: Vec<DatabaseId> = self.databases.keys().copied().collect();
         let removed = ids.into_iter().map(|id| self.remove_database(id));
         removed.filter_map(Result::transpose).collect()

@@ -56,6 +56,9 @@ impl Raft {
             self.dropped += 1;
             return;
         }
+        if commit > self.io.durable() && self.debt.is_none() {
+            self.committed_by_others = self.committed_by_others.max(commit);
+        }
         let mut verified = entries.last().map_or(prev.index, |entry| entry.index);
         match self.log.offer(prev, entries) {
             Offer::Accepted { truncate, new } => {

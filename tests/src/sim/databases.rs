@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite::internals::sql::Sql;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseEffect, DatabaseId, Input};
+use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input};
 use ringlite_vfs::{Backfill, CommitPoint, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};
@@ -79,8 +79,8 @@ impl Databases {
     }
 
     /// The files of a snapshot take the place of all databases.
-    pub(super) fn replaced(&mut self) {
-        self.sql.remove_databases().expect("a removal");
+    pub(super) fn replaced(&mut self, new: &[DatabaseFile]) {
+        self.sql.remove_databases(new).expect("a removal");
         self.names.clear();
         self.written.clear();
     }

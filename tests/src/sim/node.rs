@@ -436,7 +436,8 @@ impl Node {
             return;
         };
         if process.renames_at.take_if(|due| *due <= now).is_some() {
-            process.databases.replaced();
+            let head = self.installs.as_ref().expect("a snapshot to install");
+            process.databases.replaced(&head.databases);
             self.disk.rename_files(&mut self.tally);
         }
     }

@@ -273,6 +273,15 @@ impl Cluster {
             self.nodes[to].disk.staged.clear();
             return self.put(&mut connection.to_leader, &Frame::Done);
         }
+        if !self.nodes[to].running().replica().has_omitted_files(&head) {
+            let reason = "it lacks an omitted file".into();
+            return self.put(&mut connection.to_leader, &Frame::Refused { reason });
+        }
+        if head.bytes > 0 && !head.overwrites && self.lacks_space_for_snapshot(to) {
+            return self.put(&mut connection.to_leader, &Frame::NoSpace);
+        }
+        self.tally
+            .add(Kind::SnapshotOverwrites, head.overwrites.into());
         let understands = |at: usize| self.nodes[at].format_level_max >= FormatLevel::COMPRESSION;
         let compares = understands(from) && understands(to);
         // With few blocks, the leader has to wait for hashes even in a small database.
@@ -358,6 +367,7 @@ impl Cluster {
                     self.end(at, true);
                     return Verdict::Ends;
                 }
+                (Ok(Frame::NoSpace), _) => return self.does_not_fit(at),
                 (Ok(Frame::Refused { .. }) | Err(_), _) => return Verdict::Breaks,
                 (Ok(frame), Some(departure)) => {
                     let taken = departure.take(&sending.head, &frame, now);
@@ -372,6 +382,17 @@ impl Cluster {
             self.put_bytes(&mut connection.to_member, bytes);
         }
         Verdict::Goes
+    }
+
+    fn does_not_fit(&mut self, at: usize) -> Verdict {
+        let sending = &self.snapshots.under_way[at];
+        let (to, id) = (self.nodes[sending.to].id, sending.head.id);
+        let leader = self.nodes[sending.from].running();
+        if !leader.replica().may_overwrite(to) {
+            return Verdict::Breaks;
+        }
+        leader.inbox.push_back(Input::SnapshotDoesNotFit { to, id });
+        Verdict::Ends
     }
 
     /// The leader's next frame, if it may send one.
@@ -391,15 +412,24 @@ impl Cluster {
             let targets = self.targets(at);
             return Some(Frame::End { targets }.encode());
         };
-        let slice = departure.next_slice(head, now)?;
+        if database.is_incomplete {
+            departure.file_sent();
+            return Some(Frame::FileGone { file }.encode());
+        }
+        let mut slice = departure.next_slice(head, now)?;
         let databases = &mut self.nodes[from].running().databases;
-        let length = slice.bytes.min(SLICE_BYTES);
-        let Some(mut read) = databases.read_file(database.id, suffix, offset, length) else {
+        slice.bytes = slice.bytes.min(SLICE_BYTES);
+        let Some(mut read) = databases.read_file(database.id, suffix, offset, slice.bytes) else {
             self.tally.count(Kind::SnapshotSkipped);
             departure.file_sent();
             return Some(Frame::FileGone { file }.encode());
         };
-        let (frame, file_bytes) = slice.encode(read.clone());
+        let pages = (databases.sql.database(database.id).ok()).filter(|_| suffix.is_empty());
+        let (frame, file_bytes) = slice.encode(read.clone(), pages);
+        // The member keeps its own block in place of a corrupt one.
+        let mut starts = (0..read.len()).step_by(database.page_size.as_usize());
+        let is_corrupt = |at: &usize| pages.is_some_and(|it| it.is_corrupt_at(offset + *at as u64));
+        read.truncate(starts.find(is_corrupt).unwrap_or(file_bytes));
         if let Frame::Delta(delta) = &frame {
             let blocks = delta.reused.count_ones();
             self.tally.add(Kind::SnapshotBlockReused, blocks.into());

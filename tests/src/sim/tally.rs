@@ -115,6 +115,7 @@ kinds! {
     SnapshotResumed "snapshots gone on with over another connection",
     SnapshotBlockReused "blocks of a snapshot taken from the member's own files",
     SnapshotSkipped "databases dropped while their snapshot was on its way",
+    SnapshotOverwrites "snapshots that let a member overwrite its files",
     SnapshotInstalled "snapshots installed",
     SnapshotGivenUp "snapshots given up",
     Transferred "leadership handed over on request",

@@ -1,4 +1,5 @@
 //! An operator deletes or replaces a database file on a stopped node, which must notice that.
+//! The same node may also lack space for a snapshot, and then overwrites its files.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -46,6 +47,11 @@ impl Mistakes {
 }
 
 impl Cluster {
+    /// Whether a node has no space for a second copy of its databases at the moment.
+    pub(super) fn lacks_space_for_snapshot(&mut self, at: usize) -> bool {
+        self.is_stormy && self.mistakes.victim == Some(at) && self.mistakes.random.per_mille(900)
+    }
+
     /// In each unit of time of a storm.
     pub(super) fn make_mistakes(&mut self) {
         let Some(victim) = self.mistakes.victim else {
@@ -91,6 +97,12 @@ impl Cluster {
     /// No node takes a right file for a wrong one. The file of a dropped database may be missing,
     /// or under repair, until the node has applied the drop again.
     pub(super) fn check_wrong_files(&mut self, at: usize) {
+        let replica = self.nodes[at].running().replica();
+        assert!(
+            replica.serving_leader() != Some(replica.consensus().id)
+                || replica.wrong_files().is_empty(),
+            "node {at} serves as the leader with a wrong file"
+        );
         if self.mistakes.victim == Some(at) || self.oracle.files_rot {
             return;
         }

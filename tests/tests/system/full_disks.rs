@@ -25,11 +25,15 @@ struct Site {
 
 impl Site {
     fn start(count: usize) -> Self {
+        Self::start_with(count, &[])
+    }
+
+    fn start_with(count: usize, arguments: &[&str]) -> Self {
         machine::require_namespaces();
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let mount = |node| SmallDisk::for_node(directory.path(), node, DISK_BYTES);
         let disks = (0..count).map(mount).collect();
-        let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+        let mut nodes = Nodes::start(PROGRAM, directory.path(), arguments);
         for _ in 1..count {
             nodes.join();
         }
@@ -173,6 +177,50 @@ fn a_member_without_space_for_a_snapshot_says_so_and_resumes_once_it_has_space()
     drop(filler);
     site.disks[1].resize(8 * DISK_BYTES);
     site.nodes.assert_identical(DATABASE);
+}
+
+#[test]
+fn a_member_with_space_for_one_copy_overwrites_its_files() {
+    let arguments = [
+        "--wal-size=1MiB",
+        "--log-window=1MiB",
+        "--snapshot-rate=4MiB",
+    ];
+    let mut site = Site::start_with(3, &arguments);
+    (0..100).for_each(|_| site.write(INSERT));
+    site.nodes.assert_identical(DATABASE);
+    site.nodes.stop(2);
+    for id in 1..=100 {
+        site.write(&format!(
+            "UPDATE t SET a = randomblob(200000) WHERE id = {id}"
+        ));
+    }
+    let _filler = site.disks[2].fill(12 << 20);
+    let restart_until_wrong = |nodes: &mut Nodes| {
+        let count = |nodes: &Nodes| nodes.words(2).matches("\"app\" is wrong").count();
+        let before = count(nodes);
+        nodes.restart(2);
+        wait_until("a repair", || {
+            (count(nodes) > before).then_some(()).ok_or(nodes.words(2))
+        });
+    };
+    restart_until_wrong(&mut site.nodes);
+    site.nodes.kill(2);
+    let mut recover = std::process::Command::new(PROGRAM);
+    let refused = recover
+        .args(["recover", "--yes"])
+        .arg(&site.nodes.nodes[2].data);
+    let refusal = String::from_utf8(refused.output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("had not finished fetching"), "{refusal}");
+
+    restart_until_wrong(&mut site.nodes);
+    let leader = site.nodes.at(site.nodes.leader().address());
+    site.nodes.kill(leader);
+    site.write(INSERT);
+    site.nodes.restart(leader);
+    site.nodes.assert_identical(DATABASE);
+    assert_eq!(site.nodes.stop(2), Some(0));
+    site.nodes.recover(2);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Database files that an operator has deleted, or has replaced by an older copy or another one.
 
+mod snapshots;
 mod table;
 
 use std::path::{Path, PathBuf};

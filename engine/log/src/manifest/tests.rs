@@ -28,6 +28,7 @@ fn manifest() -> Manifest {
         applied: LogIndex(applied),
         target: LogIndex(target),
         digest: None,
+        is_incomplete: false,
     };
     Manifest {
         log: LogStart {
@@ -237,6 +238,7 @@ fn any_manifest() -> impl Strategy<Value = Manifest> {
             applied: LogIndex(one.min(other)),
             target: LogIndex(one.max(other)),
             digest: digest.map(ContentDigest),
+            is_incomplete: one % 3 == 0,
         });
     let databases = prop::collection::vec(database, 0..40);
     let fixed = any::<(u64, u64, u64, u64, bool)>();

@@ -181,7 +181,8 @@ impl Shard {
             let replace_databases = |manifest: &Manifest| {
                 shard.readers.replace_all();
                 shard.watches.end(None);
-                free_in_background(shard.sql.borrow_mut().remove_databases()?);
+                let removed = (shard.sql.borrow_mut()).remove_databases(&manifest.databases);
+                free_in_background(removed?);
                 Ok(shard.snapshot_receiver.area().install(manifest)?)
             };
             let manifest = &shard.manifest;

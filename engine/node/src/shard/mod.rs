@@ -205,7 +205,7 @@ impl Shard {
             chunk_writers: ChunkWriters::new(&replica, &sql),
             bases: BaseReader::new(&replica, &peers),
             disk: DiskMonitor::new(place, peers.identity().node, &log, &replica, &shards),
-            repairs: Repairs::new(rate, &replica, &sql, &peers, &halt),
+            repairs: Repairs::new(rate, &replica, &sql, &peers, &shards, &halt),
             members: Members::new(&replica, &peers, &shards, &halt),
             capture_support: CaptureSupport::default(),
             health: Health::default(),

@@ -8,7 +8,7 @@ mod scan;
 mod wrong_files;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use ringlite_replica::{BusyReason, DatabaseId, Error, NodeAddress, Result};
 use ringlite_vfs::{FileCheck, PageNumber, VfsError};
 
 use super::halt::Halt;
+use super::handles::Shards;
 use super::pages::{FetchedPages, PageRequest, REQUEST_BYTES_MAX, await_applied, fetch_pages};
 use super::replica_handle::ReplicaHandle;
 use ringlite_peers::Peers;
@@ -58,6 +59,8 @@ impl Backoff {
 
 pub(super) struct Repairs {
     backoff: Backoff,
+    /// The databases with corrupt pages whose last repair has failed.
+    unrepaired: RefCell<HashSet<DatabaseId>>,
     /// Whether the task that repairs wrong files is running.
     repairs_wrong_files: Cell<bool>,
     /// Its rate limit, which is that of snapshots.
@@ -65,6 +68,7 @@ pub(super) struct Repairs {
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
     peers: Rc<Peers>,
+    shards: Shards,
     halt: Halt,
 }
 
@@ -74,15 +78,18 @@ impl Repairs {
         replica: &ReplicaHandle,
         sql: &Rc<RefCell<Sql>>,
         peers: &Rc<Peers>,
+        shards: &Shards,
         halt: &Halt,
     ) -> Rc<Self> {
         Rc::new(Self {
             backoff: Backoff::default(),
+            unrepaired: RefCell::default(),
             repairs_wrong_files: Cell::new(false),
             bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),
             sql: Rc::clone(sql),
             peers: Rc::clone(peers),
+            shards: shards.clone(),
             halt: halt.clone(),
         })
     }
@@ -90,6 +97,16 @@ impl Repairs {
     /// Starts repairing wrong files, and the databases in which a corrupt page was found since the
     /// last call.
     pub(super) fn start_new(self: &Rc<Self>) {
+        let has_database = |id: &DatabaseId| self.replica.with(|it| it.has_database(*id));
+        if self
+            .unrepaired
+            .borrow_mut()
+            .extract_if(|id| !has_database(id))
+            .count()
+            > 0
+        {
+            self.report_unrepaired();
+        }
         let corrupt = self.sql.borrow().take_corrupt();
         for id in corrupt {
             executor::spawn(Rc::clone(self).repair(id)).detach();
@@ -105,19 +122,36 @@ impl Repairs {
         loop {
             executor::sleep(self.backoff.next_pause(id)).await;
             if self.halt.is_raised() || !self.replica.with(|replica| replica.has_database(id)) {
-                return;
+                break;
             }
             match self.repair_file(id).await {
                 Ok((name, pages)) => {
                     info!(
                         "repaired database {name} from other nodes; corrupt pages replaced: {pages}"
                     );
-                    return;
+                    break;
                 }
-                Err(Error::Stopped) => return,
+                Err(Error::Stopped) => break,
                 Err(error) => warn!("cannot repair a corrupt database file yet, retrying: {error}"),
             }
+            self.unrepaired.borrow_mut().insert(id);
+            self.report_unrepaired();
         }
+        self.unrepaired.borrow_mut().remove(&id);
+        self.report_unrepaired();
+    }
+
+    /// Only the log names the databases, since every user can read the warnings.
+    fn report_unrepaired(&self) {
+        let (prefix, node) = (self.peers.place().prefix(), self.peers.identity().node);
+        let warning = (!self.unrepaired.borrow().is_empty()).then(|| {
+            format!(
+                "{prefix}node {node} has corrupt pages in a database, which its log names, and no \
+                 other member has supplied them: start the other members, or replace the database \
+                 with `ringlite restore --replace`"
+            )
+        });
+        (self.shards).set_warnings(&format!("{prefix}pages"), Vec::from_iter(warning));
     }
 
     /// Checks the whole file of a database and rewrites its corrupt pages. Returns the database's

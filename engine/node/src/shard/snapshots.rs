@@ -16,6 +16,7 @@ mod window;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 pub use arrival::{Arrival, Progress};
 pub use departure::{Departure, Slice};
@@ -35,6 +36,13 @@ pub(crate) struct Sent {
     pub(crate) bytes: u64,
     /// The total size of the files when the snapshot started.
     pub(crate) of: u64,
+}
+
+/// The total size of the files in a directory.
+fn bytes_in(directory: &Path) -> u64 {
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
+    bytes.sum()
 }
 
 /// Reads `bytes` at `offset`, or fewer at the end of the file.

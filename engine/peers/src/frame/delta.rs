@@ -36,7 +36,7 @@ pub struct Delta {
     pub at: Position,
     /// The length of the expanded chunk.
     pub bytes: u32,
-    /// Bit N is set if block N of the chunk equals the member's block at the same position.
+    /// Bit N is set if block N of the chunk is the member's own block at the same position.
     pub reused: u32,
     /// Whether `literals` is an LZ4 block.
     pub is_compressed: bool,
@@ -46,19 +46,22 @@ pub struct Delta {
 
 impl Delta {
     /// Encodes the start of `chunk`, up to the block with which the literals reach
-    /// `literal_bytes_max`. `hashes` are those of the member's blocks from `at` on.
+    /// `literal_bytes_max`. `hashes` are those of the member's blocks from `at` on. The member also
+    /// keeps its block at each offset that `is_corrupt` here, since its own may be right.
     pub fn new(
         at: Position,
         chunk: &[u8],
         block_bytes: usize,
         hashes: &[BlockHash],
         literal_bytes_max: usize,
+        is_corrupt: impl Fn(u64) -> bool,
     ) -> Self {
         assert!(hashes.len() <= REUSED_BLOCKS_MAX, "a bit for each hash");
         let (mut bytes, mut reused, mut literals) = (0, 0, Vec::new());
         for (number, block) in chunk.chunks(block_bytes).enumerate() {
+            let offset = at.offset + u64::from(bytes);
             bytes += block.len() as u32;
-            if hashes.get(number).is_some_and(|own| *own == hash(block)) {
+            if (hashes.get(number)).is_some_and(|own| *own == hash(block) || is_corrupt(offset)) {
                 reused |= 1 << number;
                 continue;
             }

@@ -15,6 +15,7 @@ fn database(id: u64, name: &str, page_size: u32) -> DatabaseFile {
         applied: LogIndex(0x0701),
         target: LogIndex(0x0702),
         digest: None,
+        is_incomplete: false,
     }
 }
 
@@ -31,6 +32,8 @@ fn head() -> SnapshotHead {
         configuration: Configuration::of_voters([1, 2, 3].map(NodeId)).unwrap(),
         databases: vec![database(5, "main", 4096), database(9, "bank.db", 65536)],
         writes: SavedWrites::default(),
+        bytes: 0,
+        overwrites: false,
     }
 }
 
@@ -106,7 +109,23 @@ fn frames() -> Vec<Frame> {
             page_count: 0x1002,
             checksums: vec![0x1003, 0x1004],
         },
+        Frame::Offer(overwriting_head()),
+        Frame::NoSpace,
     ]
+}
+
+fn overwriting_head() -> SnapshotHead {
+    let omitted = DatabaseFile {
+        digest: Some(ContentDigest(0x1102)),
+        is_incomplete: true,
+        ..database(5, "main", 4096)
+    };
+    SnapshotHead {
+        databases: vec![omitted],
+        bytes: 0x1101,
+        overwrites: true,
+        ..head()
+    }
 }
 
 /// With blocks of 4 bytes: a reused one, then "bytes" as an LZ4 block.

@@ -24,6 +24,8 @@ pub(crate) struct DatabaseState {
     /// The checkpoint progress of its file.
     pub(super) file: FileState,
     pub(super) status: FileStatus,
+    /// See [`DatabaseFile::is_incomplete`](crate::DatabaseFile::is_incomplete).
+    pub(super) is_incomplete: bool,
     pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
@@ -75,6 +77,15 @@ impl DatabaseState {
 
     pub(super) fn is_wrong(&self) -> bool {
         matches!(self.status, FileStatus::Wrong { .. })
+    }
+
+    /// Whether the log has a digest for the state of its file.
+    pub(super) fn has_digest_in_file(&self) -> bool {
+        self.digests.at(self.file.applied).is_some()
+    }
+
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete
     }
 
     /// Its state after the applied entries.
@@ -230,6 +241,11 @@ impl Catalogue {
         self.by_id.iter_mut().map(|(id, state)| (*id, state))
     }
 
+    /// The size of all databases.
+    pub(super) fn bytes(&self) -> u64 {
+        self.by_id.values().map(DatabaseState::bytes).sum()
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.by_name.keys().map(String::as_str)
     }
@@ -320,6 +336,7 @@ impl Catalogue {
                 page_size,
                 made_from,
                 status,
+                is_incomplete: false,
                 digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,

@@ -332,8 +332,11 @@ impl Databases {
         let matched = context.raft.status().matched_by_all;
         let members = matched.max(context.log_window.start());
         let members = members.max(context.compactable_for_space(inputs.has_settled));
-        let held = self.snapshots.hold();
-        held.map_or(members, |held| held.min(members))
+        // While its files are incomplete, only its log has what this node has acknowledged.
+        let is_incomplete = self.catalogue.iter().any(|(_, state)| state.is_incomplete);
+        let acknowledged = is_incomplete.then(|| matched.max(context.raft.committed_by_others()));
+        let held = [self.snapshots.hold(), acknowledged];
+        held.into_iter().flatten().fold(members, LogIndex::min)
     }
 
     fn save_manifest(&mut self, context: &mut Context, inputs: &mut CheckpointInputs<'_>) {
@@ -409,6 +412,7 @@ impl Databases {
                 applied: state.file.applied,
                 target: state.file.target,
                 digest: state.digests.at(state.file.applied),
+                is_incomplete: state.is_incomplete,
             });
         }
         (base, databases)

@@ -106,8 +106,11 @@ impl Databases {
         let Some(state) = self.catalogue.get_mut(id) else {
             return;
         };
-        // A file that was missing has been repaired to a later state than the manifest's.
-        self.checkpoints.is_unrecorded |= state.is_wrong() && status == FileStatus::Right;
+        if status == FileStatus::Right {
+            // A file that was missing has been repaired to a later state than the manifest's.
+            self.checkpoints.is_unrecorded |= state.is_wrong() || state.is_incomplete;
+            state.is_incomplete = false;
+        }
         state.status = status;
     }
 
@@ -164,9 +167,14 @@ impl Catalogue {
         !self.to_check.is_empty()
     }
 
+    /// Whether a check will be due once the entry `index` is applied.
+    pub(super) fn has_check_up_to(&self, index: LogIndex) -> bool {
+        self.to_check.first().is_some_and(|(due, _)| *due <= index)
+    }
+
     /// The next database whose file can be checked at the index `applied`.
     pub(crate) fn take_due_check(&mut self, applied: LogIndex) -> Option<DatabaseId> {
-        let is_due = self.to_check.first()?.0 <= applied;
+        let is_due = self.has_check_up_to(applied);
         Some(is_due.then(|| self.to_check.pop_first())??.1)
     }
 
@@ -181,8 +189,9 @@ impl Catalogue {
         }
     }
 
+    /// Whether a file is known to be wrong, or is incomplete.
     pub(crate) fn has_wrong_file(&self) -> bool {
-        self.iter().any(|(_, state)| state.is_wrong())
+        self.iter().any(|(_, it)| it.is_wrong() || it.is_incomplete)
     }
 
     fn wrong_file(&self, id: DatabaseId) -> Option<WrongFile> {

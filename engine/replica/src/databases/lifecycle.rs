@@ -105,7 +105,10 @@ impl Catalogue {
         for database in databases {
             let file = FileState::new(database.applied, database.target);
             let (id, name) = (database.id, &database.name);
-            if self.insert(id, name, database.page_size, None, file, database.digest) {
+            if self.insert(id, name, database.page_size, None, file, database.digest)
+                && let Some(state) = self.get_mut(id)
+            {
+                state.is_incomplete = database.is_incomplete;
                 context.effects.push_back(
                     DatabaseEffect::Open {
                         id: database.id,

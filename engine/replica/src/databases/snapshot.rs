@@ -10,15 +10,20 @@
 //! **Installing.** The runtime has collected the files, and replaces the node's whole state with
 //! one save of the manifest. Until that is done, nothing is appended or applied. Each database is
 //! then at its `applied`, and stays invisible until its target is applied.
+//!
+//! **Omitted files.** A snapshot omits the leader's wrong files, or all files if the member has no
+//! space for a second copy. The member keeps its own, marks them as incomplete, and repairs those
+//! that fail their [check](super::content). See `docs/internals/snapshots.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
+use ringlite_raft::{FormatLevel, InstallError, LogIndex, NodeId, SnapshotResult};
 
+use super::content::FileStatus;
 use super::staged_pages::StagedPages;
 use super::{Catalogue, Databases};
 use crate::context::Context;
-use crate::files::{SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::writes::WriteTable;
 use crate::{DatabaseId, DiskSpace, Effect};
 
@@ -37,6 +42,8 @@ struct Sending {
     hold: LogIndex,
     /// The size of the databases when the copy began.
     bytes: u64,
+    /// Whether the member may overwrite its files.
+    overwrites: bool,
     /// Set once the member has installed it.
     catch_up: Option<CatchUp>,
 }
@@ -70,6 +77,8 @@ pub(crate) struct Snapshots {
     /// transfers.
     behind: BTreeMap<NodeId, LogIndex>,
     serial: u64,
+    /// Before this tick, a member may be overwriting its files without having reported that.
+    next_overwrite_at: u64,
     arrived: Option<Arrived>,
 }
 
@@ -154,6 +163,18 @@ impl Snapshots {
             .step(ringlite_raft::Input::SnapshotSent { peer: to, result });
     }
 
+    /// Replaces a snapshot that does not fit with one that lets the member overwrite its files.
+    pub(crate) fn overwrite(&mut self, to: NodeId, id: SnapshotId) {
+        if let Some(sending) = self.sending.get_mut(&to).filter(|it| it.id == id) {
+            sending.overwrites = true;
+            self.wanted.insert(to);
+        }
+    }
+
+    fn is_overwriting(&self) -> bool {
+        self.sending.values().any(|sending| sending.overwrites)
+    }
+
     pub(crate) fn wants_snapshot(&self, context: &Context, head: &SnapshotHead) -> bool {
         let is_held = context.raft.entry_id(head.base.index) == Some(head.base);
         !is_held && head.base.index > context.raft.commit() && self.arrived.is_none()
@@ -168,43 +189,92 @@ impl Snapshots {
 }
 
 impl Databases {
+    /// Whether this leader could supply all files to a member that overwrites its own, and has not
+    /// let another one do that.
+    pub(crate) fn can_supply_overwrite(&self, context: &Context) -> bool {
+        let mut states = self.catalogue.iter().map(|(_, state)| state);
+        context.now >= self.snapshots.next_overwrite_at
+            && !self.snapshots.is_overwriting()
+            && states.all(|it| it.status == FileStatus::Right && it.has_digest_in_file())
+    }
+
+    /// Whether this node's own files can take the place of those that a snapshot omits. Unless it
+    /// overwrites them, they must be right already: the leader's are wrong, and could not repair
+    /// them.
+    pub(crate) fn has_omitted_files(&self, head: &SnapshotHead) -> bool {
+        let has_file = |omitted: &DatabaseFile| {
+            self.catalogue.get(omitted.id).is_some_and(|own| {
+                own.status == FileStatus::Right
+                    && own.file.target <= own.file.applied
+                    && own.digests.at(own.file.applied) == omitted.digest
+            })
+        };
+        let mut omitted = head.databases.iter().filter(|file| file.is_incomplete);
+        head.overwrites || omitted.all(has_file)
+    }
+
     /// Starts to send the wanted snapshots. The catalogue must reflect all applied entries.
     pub(crate) fn begin_snapshots(&mut self, context: &mut Context, writes: &mut WriteTable) {
-        // A wrong file must not replace a member's copy.
         while !self.snapshots.wanted.is_empty()
-            && !self.catalogue.has_wrong_file()
+            && self.can_send_snapshot(context)
             && let Some(to) = self.snapshots.wanted.pop_first()
         {
-            let (base, databases) = self.files(context);
-            let status = context.raft.status();
-            let (Some(base), Some(configuration)) = (
-                context.raft.entry_id(base),
-                context.raft.configuration_at(base).cloned(),
-            ) else {
-                unreachable!("the log reaches from {base} on");
-            };
-            self.snapshots.serial += 1;
-            let id = SnapshotId {
-                term: status.term,
-                serial: self.snapshots.serial,
-            };
+            let replaced = self.snapshots.sending.get(&to);
+            let overwrites = replaced.is_some_and(|it| it.overwrites && it.catch_up.is_none())
+                && !self.catalogue.has_wrong_file();
+            let head = self.new_head(context, writes, overwrites);
             let sending = Sending {
-                id,
-                databases: databases.iter().map(|file| file.id).collect(),
-                hold: base.index,
-                bytes: self.catalogue.iter().map(|(_, state)| state.bytes()).sum(),
+                id: head.id,
+                databases: head.databases.iter().map(|file| file.id).collect(),
+                hold: head.base.index,
+                bytes: self.catalogue.bytes(),
+                overwrites,
                 catch_up: None,
             };
             self.snapshots.sending.insert(to, sending);
-            self.snapshots.behind.insert(to, base.index);
-            let head = SnapshotHead {
-                id,
-                base,
-                configuration,
-                databases,
-                writes: writes.save(base.index),
-            };
+            self.snapshots.behind.insert(to, head.base.index);
             context.effects.push_back(Effect::SendSnapshot { to, head });
+        }
+    }
+
+    /// A wrong file must not replace a member's copy. It can be omitted only if a digest lets the
+    /// member check its own.
+    fn can_send_snapshot(&self, context: &Context) -> bool {
+        let mut states = self.catalogue.iter().map(|(_, state)| state);
+        !self.catalogue.has_check_up_to(context.raft.commit())
+            && states.all(|it| !(it.is_wrong() || it.is_incomplete) || it.has_digest_in_file())
+    }
+
+    fn new_head(
+        &mut self,
+        context: &Context,
+        writes: &mut WriteTable,
+        overwrites: bool,
+    ) -> SnapshotHead {
+        let (base, mut databases) = self.files(context);
+        let (Some(base), Some(configuration)) = (
+            context.raft.entry_id(base),
+            context.raft.configuration_at(base).cloned(),
+        ) else {
+            unreachable!("the log reaches from {base} on");
+        };
+        for file in &mut databases {
+            let is_wrong = self.catalogue.get(file.id).is_some_and(|it| it.is_wrong());
+            file.is_incomplete |= overwrites || is_wrong;
+        }
+        self.snapshots.serial += 1;
+        let states_size = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
+        SnapshotHead {
+            id: SnapshotId {
+                term: context.raft.status().term,
+                serial: self.snapshots.serial,
+            },
+            base,
+            configuration,
+            databases,
+            writes: writes.save(base.index),
+            bytes: u64::from(states_size) * self.catalogue.bytes(),
+            overwrites,
         }
     }
 
@@ -216,6 +286,9 @@ impl Databases {
         });
         if self.snapshots.sending.is_empty() {
             return;
+        }
+        if self.snapshots.is_overwriting() {
+            self.snapshots.next_overwrite_at = context.now + 2 * context.election_ticks();
         }
         let peers: BTreeMap<NodeId, LogIndex> = context
             .raft
@@ -271,17 +344,18 @@ impl Databases {
         if !self.checkpoints.is_idle() {
             return;
         }
-        let outcome = match context.raft.begin_install(head.base) {
-            Ok(()) => {
+        let has_files = self.has_omitted_files(head);
+        let outcome = match has_files.then(|| context.raft.begin_install(head.base)) {
+            Some(Ok(())) => {
                 let head = head.clone();
                 self.snapshots.arrived = Some(Arrived::Installing { head: head.clone() });
                 self.restores.discard_restores(context);
                 context.effects.push_back(Effect::InstallSnapshot { head });
                 return;
             }
-            Err(InstallError::TermNotDurable { .. }) if !is_late => return,
-            Err(InstallError::NotNeeded { .. }) => SnapshotOutcome::NotNeeded,
-            Err(_) => SnapshotOutcome::Rejected,
+            Some(Err(InstallError::TermNotDurable { .. })) if !is_late => return,
+            Some(Err(InstallError::NotNeeded { .. })) => SnapshotOutcome::NotNeeded,
+            Some(Err(_)) | None => SnapshotOutcome::Rejected,
         };
         self.snapshots.arrived = None;
         context.effects.push_back(Effect::SnapshotEnded { outcome });

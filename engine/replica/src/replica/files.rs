@@ -1,13 +1,13 @@
 //! Coordinates checkpoints, snapshots and digests with clients and with the applying of entries.
 
-use ringlite_raft::LogIndex;
+use ringlite_raft::{LogIndex, NodeId};
 
 use super::Replica;
 use crate::context::Context;
 use crate::databases::{CheckpointInputs, Databases, Next};
 use crate::error::BusyReason;
 use crate::request::RequestId;
-use crate::{Effect, Error};
+use crate::{Effect, Error, SnapshotHead, SnapshotId};
 
 impl Replica {
     /// Stops accepting new work, so that the database files can catch up.
@@ -42,6 +42,28 @@ impl Replica {
     pub(super) fn restart_wals(&mut self) {
         let is_locked = |database| self.clients.is_writing_in(database);
         self.databases.restart_wals(&mut self.context, is_locked);
+    }
+
+    /// Whether this leader would let a member overwrite its files. Only one at a time may do so,
+    /// and only while no other member reports an impairment, which could hide that it does.
+    pub fn may_overwrite(&self, member: NodeId) -> bool {
+        let (context, reports) = (&self.context, &self.members.reports);
+        let mut others = context.raft.peers().filter(|peer| peer.id != member);
+        self.members.following.has_settled(context)
+            && others.all(|peer| reports.impairment_of(peer.id).is_none())
+            && self.databases.can_supply_overwrite(context)
+    }
+
+    /// Whether this node's own files can take the place of those that a snapshot omits.
+    pub fn has_omitted_files(&self, head: &SnapshotHead) -> bool {
+        self.databases.has_omitted_files(head)
+    }
+
+    pub(super) fn snapshot_does_not_fit(&mut self, to: NodeId, id: SnapshotId) {
+        match self.may_overwrite(to) {
+            true => self.databases.snapshots.overwrite(to, id),
+            false => (self.databases.snapshots).snapshot_sent(&mut self.context, to, id, false),
+        }
     }
 
     pub(super) fn install_snapshot(&mut self) {

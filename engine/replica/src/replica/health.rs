@@ -70,10 +70,10 @@ fn own_impairment(context: &Context, catalogue: &Catalogue) -> Option<Impairment
     } else if raft.debt.is_some() {
         Some(Impairment::CorruptLog)
     } else {
-        let file = catalogue.wrong_files().next()?;
-        Some(match file.commit_point {
-            None => Impairment::MissingFile,
-            Some(_) => Impairment::WrongFile,
-        })
+        let first = catalogue.wrong_files().next();
+        match first.is_some_and(|file| file.commit_point.is_none()) {
+            true => Some(Impairment::MissingFile),
+            false => catalogue.has_wrong_file().then_some(Impairment::WrongFile),
+        }
     }
 }

@@ -223,14 +223,11 @@ impl Replica {
                 to,
                 id,
                 is_installed,
-            } => self
-                .databases
-                .snapshots
-                .snapshot_sent(&mut self.context, to, id, is_installed),
-            Input::SnapshotArrived { head } => self
-                .databases
-                .snapshots
-                .snapshot_arrived(&self.context, head),
+            } => (self.databases.snapshots).snapshot_sent(&mut self.context, to, id, is_installed),
+            Input::SnapshotDoesNotFit { to, id } => self.snapshot_does_not_fit(to, id),
+            Input::SnapshotArrived { head } => {
+                (self.databases.snapshots).snapshot_arrived(&self.context, head);
+            }
             Input::SnapshotInstalled => self.install_snapshot(),
             Input::DigestRequested {
                 id,

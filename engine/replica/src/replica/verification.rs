@@ -51,7 +51,8 @@ impl Replica {
                 };
                 self.context.effects.push_back(effect.into());
             } else {
-                self.checked(database, at.is_some(), false);
+                let is_trusted = state.is_some_and(|state| !state.is_incomplete());
+                self.checked(database, at.is_some() && is_trusted, false);
             }
         }
     }
@@ -97,7 +98,7 @@ impl Replica {
         self.databases.set_checked(database, status);
         let effect = DatabaseEffect::FileChecked { database, is_right };
         self.context.effects.push_back(effect.into());
-        if !is_right {
+        if !is_right && !mutation!(WrongFileLeads) {
             self.context.raft.step(ToRaft::Unfit(true));
         }
         self.serve_if_ready();
@@ -114,7 +115,7 @@ impl Replica {
             self.databases.set_checked(outvoted, status);
             self.context.raft.step(ToRaft::Resign);
         }
-        let is_unfit = self.databases.catalogue.has_wrong_file();
+        let is_unfit = self.databases.catalogue.has_wrong_file() && !mutation!(WrongFileLeads);
         self.context.raft.step(ToRaft::Unfit(is_unfit));
         self.serve_if_ready();
     }

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use ringlite_raft::{
-    AppendResult, Configuration, Conflict, Entry, EntryId, EntryKind, LogIndex, Message, NodeId,
-    Term,
+    AppendResult, Configuration, Conflict, Entry, EntryId, EntryKind, FormatLevel, LogIndex,
+    Message, NodeId, Term,
 };
-use ringlite_vfs::{Page, PageNumber, PageSize};
+use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
 use super::test_node::{TestNode, receive};
 use ringlite_replica::payload::{
@@ -14,7 +14,8 @@ use ringlite_replica::payload::{
 };
 use ringlite_replica::request::{RequestId, SessionId};
 use ringlite_replica::{
-    Config, DatabaseFile, DatabaseId, Impairment, Input, SnapshotHead, SnapshotId, SnapshotOutcome,
+    Config, DatabaseFile, DatabaseId, FollowerReport, Impairment, Input, SnapshotHead, SnapshotId,
+    SnapshotOutcome,
 };
 
 fn node() -> TestNode {
@@ -180,6 +181,55 @@ fn a_leader_that_is_deposed_sends_nothing_more() {
     assert_eq!(node.replica().snapshot_targets(head.id), None);
 }
 
+#[test]
+fn only_one_member_at_a_time_overwrites_its_files() {
+    let mut node = node();
+    node.win();
+    node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
+        peer: NodeId(peer),
+        format_level_max: FormatLevel::NEWEST,
+    }));
+    let wait = |node: &mut TestNode, ticks| {
+        for _ in 0..ticks {
+            node.wait(1);
+            node.confirm();
+            node.confirm_by(3, u64::MAX);
+            node.commit_all();
+        }
+    };
+    wait(&mut node, 200);
+    let session = node.open(1);
+    (0..4).for_each(|number| write(&mut node, session, number));
+    lack_everything(&mut node);
+    let id = node.snapshots.pop().expect("a snapshot for node 3").id;
+    let (to, other) = (NodeId(3), NodeId(2));
+    assert!(node.replica().may_overwrite(other));
+    node.handle_inputs([Input::SnapshotDoesNotFit { to, id }]);
+    let head = node.snapshots.pop().expect("another snapshot");
+    assert!(head.overwrites && head.databases.iter().all(|file| file.is_incomplete));
+    assert!(!node.replica().may_overwrite(other));
+
+    wait(&mut node, 1);
+    let (id, is_installed) = (head.id, false);
+    node.handle_inputs([Input::SnapshotSent {
+        to,
+        id,
+        is_installed,
+    }]);
+    assert!(
+        !node.replica().may_overwrite(other),
+        "its report may be late"
+    );
+    wait(&mut node, 200);
+    assert!(node.replica().may_overwrite(other));
+    let report = FollowerReport {
+        impairment: Some(Impairment::WrongFile),
+        unreached: Vec::new(),
+    };
+    node.handle_inputs([receive(3, report.encode())]);
+    assert!(!node.replica().may_overwrite(other));
+}
+
 /// A snapshot of one empty database, which changes up to `target`.
 fn arriving(target: u64) -> SnapshotHead {
     SnapshotHead {
@@ -199,8 +249,11 @@ fn arriving(target: u64) -> SnapshotHead {
             applied: LogIndex(10),
             target: LogIndex(target),
             digest: None,
+            is_incomplete: false,
         }],
         writes: ringlite_replica::writes::SavedWrites::default(),
+        bytes: 0,
+        overwrites: false,
     }
 }
 
@@ -310,6 +363,49 @@ fn a_missing_file_is_not_repaired_during_a_large_transaction() {
     assert!(node.replica().wrong_file(database).is_none());
     node.handle_inputs([page_of_leader(12, database)]);
     assert!(node.replica().wrong_file(database).is_some());
+}
+
+/// A snapshot that omits its database, for which this node has only an empty file.
+fn omitting(overwrites: bool) -> SnapshotHead {
+    let mut head = arriving(10);
+    head.databases[0].digest = Some(ContentDigest(7));
+    head.databases[0].is_incomplete = true;
+    SnapshotHead { overwrites, ..head }
+}
+
+#[test]
+fn a_snapshot_without_a_file_that_the_member_lacks_is_rejected() {
+    let mut node = follower();
+    let head = omitting(false);
+    node.handle_inputs([Input::SnapshotArrived { head }]);
+    assert_eq!(node.outcomes, [SnapshotOutcome::Rejected]);
+}
+
+#[test]
+fn a_member_with_incomplete_files_keeps_the_entries_that_needed_its_acknowledgement() {
+    let mut node = follower();
+    let head = omitting(true);
+    node.handle_inputs([Input::SnapshotArrived { head }]);
+    node.put_database("came");
+    node.handle_inputs([Input::SnapshotInstalled]);
+    let store = |node: &mut TestNode, index, commit| {
+        let mut input = append_of_leader(index, commit);
+        if let Input::Receive {
+            message: Message::Append { matched_by_all, .. },
+            ..
+        } = &mut input
+        {
+            *matched_by_all = LogIndex::ZERO;
+        }
+        node.handle_inputs([input]);
+        node.persist();
+        node.handle_inputs([Input::Tick]);
+    };
+    (11..20).for_each(|index| store(&mut node, index, index - 1));
+    assert_eq!(node.replica().consensus().base, LogIndex(10));
+    // The others have committed this entry before it has arrived here.
+    store(&mut node, 20, 20);
+    assert_eq!(node.replica().consensus().base, LogIndex(20));
 }
 
 #[test]

@@ -52,14 +52,16 @@ pub(super) fn start(fault: &mut Injection<'_>) {
     machine.kill();
     let _rest = machine.disk.fill(0);
     fault.start(machine);
-    world.expect("start on a full disk", || {
-        let body = json!([READ]);
-        let request = Request::post(machine.number, "/db/query?level=none", &body);
-        match world.access.http(request) {
-            Ok(response) if response.body["results"][0]["values"].is_array() => Ok(()),
-            other => Err(format!("{other:?}; {}", machine.last_log_line())),
-        }
-    });
+    world.expect("start on a full disk", || read_locally(world, machine));
+}
+
+fn read_locally(world: &World<'_>, machine: &Machine) -> Result<(), String> {
+    let body = json!([READ]);
+    let request = Request::post(machine.number, "/db/query?level=none", &body);
+    match world.access.http(request) {
+        Ok(response) if response.body["results"][0]["values"].is_array() => Ok(()),
+        other => Err(format!("{other:?}; {}", machine.last_log_line())),
+    }
 }
 
 pub(super) fn replace(fault: &mut Injection<'_>) {
@@ -67,6 +69,50 @@ pub(super) fn replace(fault: &mut Injection<'_>) {
     wipe(fault.world, fault.machine);
     fault.hold(format_args!("node {}", fault.machine.number));
     fault.start(fault.machine);
+}
+
+/// An operator deletes or truncates a database file on a stopped node, or replaces it with an older
+/// copy or with another database's. The node must repair it.
+pub(super) fn wrong_file(fault: &mut Injection<'_>) {
+    let (world, machine) = (fault.world, fault.machine);
+    let mistake = fault.choose(&["deleted", "truncated", "older", "foreign"]);
+    let files_of = |database: &str| {
+        let path = |shard| {
+            machine
+                .data()
+                .join(format!("shard-{shard}/databases/{database}"))
+        };
+        let found = (0..world.setup.shards)
+            .map(path)
+            .find(|path| path.exists())?;
+        Some([found.with_added_extension("sum"), found])
+    };
+    // A node that has just replaced its disk may have no files yet.
+    let (Some(files), Some(foreign)) = (files_of(DATABASES[0]), files_of(DATABASES[1])) else {
+        return;
+    };
+    let sources = if mistake == "foreign" {
+        &foreign
+    } else {
+        &files
+    };
+    let copies = sources
+        .each_ref()
+        .map(|path| fs::read(path).unwrap_or_default());
+    fault.hold(format_args!("node {}, {mistake}", machine.number));
+    let trouble = world.troubles.begin(Trouble::AbsentNode);
+    machine.kill();
+    let ([_, path], [_, pages]) = (&files, &copies);
+    let made = match mistake {
+        "deleted" => fs::remove_file(path),
+        "truncated" => (File::options().write(true).open(path))
+            .and_then(|file| file.set_len(pages.len() as u64 / 2)),
+        _ => (files.iter().zip(&copies)).try_for_each(|(path, copy)| fs::write(path, copy)),
+    };
+    made.expect("the files of a database");
+    fault.start(machine);
+    drop(trouble);
+    world.expect("repair of a wrong file", || read_locally(world, machine));
 }
 
 pub(super) fn wipe(world: &World<'_>, machine: &Machine) {

@@ -53,6 +53,7 @@ pub(super) static FAULTS: &[Fault] = &[
     fault("full-disks", &[Disk], disks::fill_all),
     fault("start-on-full-disk", &[Disk, Process, Health], disks::start),
     fault("replace-disk", &[Process, Health], disks::replace),
+    fault("wrong-file", &[Disk, Process, Health], disks::wrong_file),
     fault("clock-jump", &[Clock], clocks::jump),
     fault("boot-in-1970", &[Clock, Process], clocks::boot_in_1970),
     fault("failing-store", &[Store], backup::fail),

@@ -71,9 +71,6 @@ fn outcome(nodes: &mut Nodes, number: usize, right: &str, index_min: u64) -> &'s
         match client.and_then(|mut it| it.digest("app", index_min)) {
             Ok(found) if found.digest == right => Ok("recovers"),
             Ok(_) => Ok("loses data"),
-            Err(error) if number == 0 && error.to_string().contains("is corrupt") => {
-                Ok("reports corrupt pages")
-            }
             Err(error) => Err(format!("{error}: {}", nodes.words(number))),
         }
     });

@@ -22,7 +22,12 @@ impl Health {
     pub(in crate::shard) fn update(&self, replica: &ReplicaHandle, peers: &Peers, shards: &Shards) {
         let place = peers.place();
         (shards.at(place)).set_impairments(replica.with(Replica::impairments));
-        self.report_wrong_files(&replica.with(Replica::wrong_files), peers, shards);
+        // A spare needs no files, and could not repair them.
+        let is_spare =
+            || (replica.with(Replica::own_member)).is_some_and(|it| !it.role.replicates());
+        let mut files = replica.with(Replica::wrong_files);
+        files.retain(|_| !is_spare());
+        self.report_wrong_files(&files, peers, shards);
         self.report_disputed(replica.with(Replica::disputed_databases), peers, shards);
         let standby = replica.with(Replica::preferred_standby);
         if self.preferred_standby.replace(standby) != standby {

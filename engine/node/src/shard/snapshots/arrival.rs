@@ -144,9 +144,8 @@ impl Arrival {
         for (file, target) in head.databases.iter_mut().zip(targets) {
             file.target = file.target.max(target);
         }
-        // A database without a file was dropped, which the log will confirm.
-        let is_staged = |id: u64| self.staging.has(id);
-        head.databases.retain(|file| is_staged(file.id.0.0));
+        // A database whose file was announced and not sent was dropped, as the log will confirm.
+        (head.databases).retain(|file| file.is_incomplete || self.staging.has(file.id.0.0));
         head
     }
 }

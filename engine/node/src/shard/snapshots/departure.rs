@@ -1,5 +1,5 @@
-//! The leader's state of one snapshot connection: what to read next, and how to encode it. It does
-//! no IO, and is shared with the simulator.
+//! The leader's state of one snapshot connection: what to read next, and how to encode it. It is
+//! shared with the simulator.
 
 use std::collections::BTreeMap;
 use std::io::Result;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringlite_replica::SnapshotHead;
+use ringlite_vfs::Database;
 
 use super::arrival::out_of_sequence;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
@@ -156,8 +157,15 @@ impl Departure {
 impl Slice {
     /// Hashes and compresses the bytes that were read, and returns the frame with the number of
     /// them that it carries. If none were read, the frame ends the file.
-    pub fn encode(&self, read: Vec<u8>) -> (Frame, usize) {
+    ///
+    /// `database` is given for a file of pages. Those that are corrupt, or lost by a truncation,
+    /// then do not replace the member's.
+    pub fn encode(&self, mut read: Vec<u8>, database: Option<&Database>) -> (Frame, usize) {
         let Position { file, offset } = self.at;
+        if let Some(database) = database {
+            let rest = database.expected_file_bytes().saturating_sub(offset);
+            read.resize(read.len().max(rest.min(self.bytes as u64) as usize), 0);
+        }
         let length = read.len();
         match &self.hashes {
             _ if read.is_empty() => {
@@ -166,7 +174,9 @@ impl Slice {
             }
             Some(hashes) => {
                 let limit = self.literal_bytes_max;
-                let mut delta = Delta::new(self.at, &read, self.block_bytes, hashes, limit);
+                let is_corrupt = |offset| database.is_some_and(|it| it.is_corrupt_at(offset));
+                let mut delta =
+                    Delta::new(self.at, &read, self.block_bytes, hashes, limit, is_corrupt);
                 if self.may_compress {
                     let compressor = self.compressor.lock();
                     delta.compress(&mut compressor.unwrap_or_else(PoisonError::into_inner));

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ringlite_replica::SnapshotHead;
+use ringlite_replica::{DatabaseFile, SnapshotHead};
 
 use super::read_slice;
 use ringlite_log::Position;
@@ -59,19 +59,23 @@ impl LocalBlocks {
             && self.next.file - staged.file < FILES_AHEAD_MAX
             && let Some((database, suffix)) = head.file(self.next.file)
         {
-            let name = format!("{}{suffix}", database.name);
-            frames.push(self.hash_next(&name, delta::block_bytes(database.page_size), count));
+            frames.push(self.hash_next(database, suffix, count));
         }
         frames
     }
 
-    fn hash_next(&mut self, name: &str, block_bytes: usize, count: usize) -> Frame {
-        let at = self.next;
+    fn hash_next(&mut self, database: &DatabaseFile, suffix: &str, count: usize) -> Frame {
+        let (at, block_bytes) = (self.next, delta::block_bytes(database.page_size));
         let bytes = count * block_bytes;
-        let file = File::open(self.directory.join(name));
+        let file = File::open(self.directory.join(format!("{}{suffix}", database.name)));
         // The leader sends the rest of a file that is missing or unreadable here.
         let read = file.and_then(|file| read_slice(&file, at.offset, bytes));
-        let read = Bytes::from(read.unwrap_or_default());
+        let mut read = read.unwrap_or_default();
+        if suffix.is_empty() {
+            // The leader may select any block in place of a corrupt one, so all must be whole.
+            read.truncate(read.len() - read.len() % block_bytes);
+        }
+        let read = Bytes::from(read);
         let mut hashes = Vec::with_capacity(count);
         for (number, block) in read.chunks(block_bytes).enumerate() {
             hashes.push(delta::hash(block));

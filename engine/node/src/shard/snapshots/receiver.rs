@@ -9,6 +9,7 @@ use ringlite_raft::{FormatLevel, LogIndex};
 use ringlite_replica::{DatabaseId, Input, ShardPlace, SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
+use super::bytes_in;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
 use super::shortage::{Shortage, databases_of};
 use crate::shard::handles::Shards;
@@ -23,6 +24,9 @@ use ringlite_runtime::tls::Stream;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a connection checks whether a newer one has replaced it.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A lack of space is reported after this time, in which the leader may let this member overwrite
+/// its files instead.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// Gives the staging area to one connection at a time: the newest.
 struct StagingLock {
@@ -90,8 +94,10 @@ pub(in crate::shard) struct SnapshotReceiver {
     /// The outcome of an installation, until the connection's task takes it.
     outcome: RefCell<Option<SnapshotOutcome>>,
     finished: Signal,
-    /// Set while the disk has no space for a snapshot.
+    /// Set after an attempt has filled the disk.
     shortage: RefCell<Option<Shortage>>,
+    /// Set while offers are rejected for lack of space: the base of the first one, and its time.
+    lacks_space: Cell<Option<(LogIndex, Instant)>>,
     place: ShardPlace,
     node: u64,
     replica: ReplicaHandle,
@@ -110,6 +116,7 @@ impl SnapshotReceiver {
             outcome: RefCell::default(),
             finished: Signal::default(),
             shortage: RefCell::default(),
+            lacks_space: Cell::new(None),
             place: peers.place(),
             node: peers.identity().node,
             replica: replica.clone(),
@@ -154,45 +161,58 @@ impl SnapshotReceiver {
         disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
     }
 
-    /// Whether a snapshot of these databases is known not to fit.
-    fn lacks_space_for(&self, databases: &[DatabaseId]) -> bool {
-        let shortage = self.shortage.borrow();
-        (shortage.as_ref()).is_some_and(|it| it.lasts(databases, self.free_bytes(), Instant::now()))
+    /// Whether a snapshot is known not to fit. If so, the space of a partial one is freed, since
+    /// the log may need it.
+    async fn lacks_space_for(&self, head: &SnapshotHead) -> Result<bool> {
+        let reused = match head.overwrites {
+            true => self.area().databases(),
+            false => self.area().directory(),
+        };
+        let reused_bytes = executor::unblock(move || bytes_in(&reused)).await;
+        let (free_bytes, databases) = (self.free_bytes(), databases_of(head));
+        let lasts = |it: &Shortage| it.lasts(&databases, free_bytes, Instant::now());
+        let has_failed = !head.overwrites && self.shortage.borrow().as_ref().is_some_and(lasts);
+        if !has_failed && head.bytes <= free_bytes.saturating_add(reused_bytes) {
+            return Ok(false);
+        }
+        self.note_lack_of_space(head.base.index);
+        clear(self.area().clone()).await.map(|()| true)
     }
 
-    /// Frees the space of a snapshot that has not fitted, which the log may need.
-    async fn begin_shortage(
-        &self,
-        base: LogIndex,
-        databases: Vec<DatabaseId>,
-        free_before: u64,
-    ) -> Result<()> {
+    fn note_lack_of_space(&self, base: LogIndex) {
+        let first = self.lacks_space.get().unwrap_or((base, Instant::now()));
+        self.lacks_space.set(Some(first));
+    }
+
+    /// Frees the space of a snapshot that has not fitted.
+    async fn begin_shortage(&self, databases: Vec<DatabaseId>, free_before: u64) -> Result<()> {
         clear(self.area().clone()).await?;
         // Some file systems report the space of deleted files only later.
         let free_bytes = self.free_bytes().max(free_before);
-        let shortage = Shortage::new(self.shortage.take(), base, databases, free_bytes);
-        self.set_shortage(Some(shortage));
+        let shortage = Shortage::new(self.shortage.take(), databases, free_bytes);
+        self.shortage.replace(Some(shortage));
         Ok(())
     }
 
-    /// On each tick: ends the shortage once the member has caught up, by whichever means.
+    /// On each tick: reports a lack of space, until the member has caught up by whichever means.
     pub(in crate::shard) fn check_shortage(&self) {
-        let commit = || self.replica.with(|replica| replica.consensus().commit);
-        if (self.shortage.borrow().as_ref()).is_some_and(|it| it.base <= commit()) {
-            self.set_shortage(None);
+        let Some((base, since)) = self.lacks_space.get() else {
+            return;
+        };
+        if base <= self.replica.with(|replica| replica.consensus().commit) {
+            self.lacks_space.set(None);
+            self.shortage.take();
+        } else if since.elapsed() < WARN_AFTER {
+            return;
         }
-    }
-
-    fn set_shortage(&self, shortage: Option<Shortage>) {
         let (prefix, node) = (self.place.prefix(), self.node);
-        let warning = shortage.as_ref().map(|_| {
+        let warning = self.lacks_space.get().map(|_| {
             format!(
                 "{prefix}node {node} cannot catch up, because its disk has no space for a \
                  snapshot: free as much space as the databases take, or start it with an empty \
                  data directory and --join"
             )
         });
-        self.shortage.replace(shortage);
         let source = format!("{prefix}snapshot");
         self.shards.set_warnings(&source, Vec::from_iter(warning));
     }
@@ -208,7 +228,7 @@ impl SnapshotReceiver {
             stream.set_read_timeout(Some(READ_TIMEOUT));
             stream.set_write_timeout(Some(READ_TIMEOUT));
             match receive_all(self, &mut stream, &guard, level).await {
-                Ok(()) => send(&mut stream, &[Frame::Done]).await,
+                Ok(last) => send(&mut stream, &[last]).await,
                 Err(error) => {
                     let reason = error.to_string();
                     // Most likely the connection is broken.
@@ -218,10 +238,7 @@ impl SnapshotReceiver {
             }
         };
         if let Err(error) = ended.await {
-            match self.shortage.borrow().is_some() {
-                true => debug!("the incoming snapshot was rejected: {error}"),
-                false => info!("the incoming snapshot was interrupted: {error}"),
-            }
+            info!("the incoming snapshot was interrupted: {error}");
             let number = guard.number;
             drop(guard);
             executor::spawn(discard_abandoned(staging, number, STAGING_RETENTION)).detach();
@@ -251,34 +268,41 @@ async fn send(stream: &mut Stream, frames: &[Frame]) -> Result<()> {
     stream.write_all(&frames.concat()).await
 }
 
+/// Returns the frame that ends the connection.
 async fn receive_all(
     receiver: &SnapshotReceiver,
     stream: &mut Stream,
     guard: &StagingGuard<'_>,
     level: FormatLevel,
-) -> Result<()> {
+) -> Result<Frame> {
     let Frame::Offer(head) = Frame::read(stream).await? else {
         return Err(out_of_sequence());
     };
-    if !receiver
-        .replica
-        .with(|replica| replica.wants_snapshot(&head))
-    {
-        return clear(receiver.area().clone()).await;
+    if !(receiver.replica).with(|replica| replica.wants_snapshot(&head)) {
+        return clear(receiver.area().clone()).await.map(|()| Frame::Done);
+    }
+    let refused = |reason: &str| Frame::Refused {
+        reason: reason.to_owned(),
+    };
+    if !(receiver.replica).with(|replica| replica.has_omitted_files(&head)) {
+        return Ok(refused(
+            "this node has a wrong file, and the member's copy of it is not current",
+        ));
+    }
+    if receiver.lacks_space_for(&head).await? {
+        return Ok(match head.bytes > 0 && !head.overwrites {
+            true => Frame::NoSpace,
+            false => refused("the member's disk has no space for a snapshot"),
+        });
     }
     let (base, databases) = (head.base.index, databases_of(&head));
-    if receiver.lacks_space_for(&databases) {
-        let reason = "the member's disk has no space for a snapshot";
-        return Err(Error::new(ErrorKind::StorageFull, reason));
-    }
     let free_before = receiver.free_bytes();
     let received = receive_offered(receiver, stream, guard, level, head).await;
     if received.as_ref().is_err_and(is_disk_full) {
-        receiver
-            .begin_shortage(base, databases, free_before)
-            .await?;
+        receiver.note_lack_of_space(base);
+        receiver.begin_shortage(databases, free_before).await?;
     }
-    received
+    received.map(|()| Frame::Done)
 }
 
 async fn receive_offered(
@@ -315,7 +339,7 @@ async fn receive_offered(
         SnapshotOutcome::NotNeeded => clear(area).await,
         SnapshotOutcome::Rejected => Err(Error::new(
             ErrorKind::ConnectionAborted,
-            "this node is not following a leader",
+            "the member follows no leader, or lacks a file that the snapshot omits",
         )),
     }
 }

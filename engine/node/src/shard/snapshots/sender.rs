@@ -8,9 +8,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Result;
+use std::io::{ErrorKind, Result};
 use std::os::fd::AsFd as _;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 use ringlite_raft::NodeId;
 use ringlite_replica::{Input, NodeAddress, SnapshotHead};
 
-use super::{Departure, read_slice};
+use super::{Departure, bytes_in, read_slice};
 use crate::shard::replica_handle::ReplicaHandle;
 use crate::shard::snapshots::Sent;
 use ringlite_log::Position;
@@ -29,6 +28,7 @@ use ringlite_peers::pacer::SocketState;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls;
 use ringlite_sql::Sql;
+use ringlite_vfs::Database;
 
 /// Up to this rate limit, LZ4 is faster than the limit, so it saves time on any link.
 const COMPRESSED_RATE_MAX: u64 = 128 << 20;
@@ -107,7 +107,11 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
         furthest: Position::default(),
         progressed_at: Instant::now(),
     };
-    info!("{to} gets a snapshot up to {}", transfer.head.base.index);
+    let (id, base) = (transfer.head.id, transfer.head.base.index);
+    match transfer.head.overwrites {
+        true => info!("{to} may overwrite its files, to catch up from {base}"),
+        false => info!("{to} gets a snapshot up to {base}"),
+    }
     let databases = sender.sql.borrow().directory().to_owned();
     let of = executor::unblock(move || bytes_in(&databases)).await;
     let sent = Sent { bytes: 0, of };
@@ -118,6 +122,12 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
                 let sent = transfer.wire_bytes;
                 info!("the snapshot for {to} is complete: sent {sent} bytes for files of {of}");
                 break true;
+            }
+            Err(error)
+                if error.kind() == ErrorKind::StorageFull
+                    && sender.replica.with(|replica| replica.may_overwrite(to.id)) =>
+            {
+                return (sender.replica).push(Input::SnapshotDoesNotFit { to: to.id, id });
             }
             Err(error) if transfer.progressed_at.elapsed() > IDLE_TIME_MAX => {
                 warn!(
@@ -136,7 +146,7 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
     };
     sender.replica.push(Input::SnapshotSent {
         to: to.id,
-        id: transfer.head.id,
+        id,
         is_installed,
     });
 }
@@ -199,17 +209,23 @@ impl Transfer<'_> {
         while let Some((database, suffix)) = self.head.file(connection.departure.position().file) {
             let at = connection.departure.position();
             let id = database.id;
-            let file = self.sender.sql.borrow().open_file(id, suffix)?;
+            let (file, pages) = {
+                let sql = self.sender.sql.borrow();
+                let pages = sql.database(id).ok().filter(|_| suffix.is_empty()).cloned();
+                (sql.open_file(id, suffix), pages)
+            };
             let end = match file {
-                Some(file) => self.send_file(&mut connection, file).await?,
+                _ if database.is_incomplete => Frame::FileGone { file: at.file }.encode(),
+                Err(error) => return Err(error),
+                Ok(Some(file)) => self.send_file(&mut connection, file, pages).await?,
                 // The member would treat the database as dropped, but the log has no such entry.
-                None if self.sender.replica.with(|replica| replica.has_database(id)) => {
+                Ok(None) if self.sender.replica.with(|replica| replica.has_database(id)) => {
                     return Err(aborted(format!(
                         "the file of database {:?} is missing here",
                         database.name
                     )));
                 }
-                None => Frame::FileGone { file: at.file }.encode(),
+                Ok(None) => Frame::FileGone { file: at.file }.encode(),
             };
             connection.stream.write_all(&end).await?;
             connection.departure.file_sent();
@@ -241,10 +257,12 @@ impl Transfer<'_> {
     }
 
     /// Sends the rest of a file, wherever its end is by then. Returns the frame that ends it.
+    /// `pages` is the database, if this is the file of its pages.
     async fn send_file(
         &mut self,
         connection: &mut SnapshotConnection,
         file: File,
+        pages: Option<Database>,
     ) -> Result<Vec<u8>> {
         let file = Arc::new(file);
         loop {
@@ -259,10 +277,11 @@ impl Transfer<'_> {
             };
             slice.may_compress = self.sender.bytes_per_second <= COMPRESSED_RATE_MAX
                 || SocketState::of(connection.stream.as_fd()).is_ok_and(|it| it.is_slow());
-            let (at, file) = (slice.at, Arc::clone(&file));
+            let (at, file, pages) = (slice.at, Arc::clone(&file), pages.clone());
             // A checkpoint may write concurrently. The log has every page that it tears or updates.
             let encoded = executor::unblock(move || {
-                let (frame, bytes) = slice.encode(read_slice(&file, at.offset, slice.bytes)?);
+                let read = read_slice(&file, at.offset, slice.bytes)?;
+                let (frame, bytes) = slice.encode(read, pages.as_ref());
                 Ok((frame.encode(), bytes))
             });
             let encoded = encoded.await;
@@ -313,22 +332,16 @@ impl Transfer<'_> {
     }
 }
 
-/// The total size of the files in a directory.
-fn bytes_in(directory: &Path) -> u64 {
-    let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
-    bytes.sum()
-}
-
 /// Converts the frame with which the member has ended the transfer into a result.
 fn ended(frame: Frame) -> Result<()> {
     match frame {
         Frame::Done => Ok(()),
         Frame::Refused { reason } => Err(aborted(reason)),
+        Frame::NoSpace => Err(ErrorKind::StorageFull.into()),
         other => Err(aborted(format!("unexpected message {other:?}"))),
     }
 }
 
 fn aborted(reason: String) -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::ConnectionAborted, reason)
+    std::io::Error::new(ErrorKind::ConnectionAborted, reason)
 }

@@ -1,11 +1,11 @@
 //! Keeps a member without space for a snapshot from writing the same bytes again and again.
 //!
-//! An offer does not state the size of its files, so the member learns from a failed attempt that
-//! they do not fit. It then rejects offers until there is a reason to expect another outcome.
+//! Below format level 10 an offer does not state the size of its files, and they may grow during
+//! the transfer. So the member may only learn from a failed attempt that they do not fit. It then
+//! rejects offers until there is a reason to expect another outcome.
 
 use std::time::{Duration, Instant};
 
-use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, SnapshotHead};
 
 /// Free space must have grown by this much, which is more than its usual noise.
@@ -18,8 +18,6 @@ const PAUSE_MAX: Duration = Duration::from_hours(24);
 /// The circumstances in which a snapshot has not fitted.
 #[derive(Debug)]
 pub(super) struct Shortage {
-    /// The base of that snapshot.
-    pub(super) base: LogIndex,
     /// The free space without any part of the snapshot.
     free_bytes: u64,
     databases: Vec<DatabaseId>,
@@ -34,14 +32,8 @@ pub(super) fn databases_of(head: &SnapshotHead) -> Vec<DatabaseId> {
 
 impl Shortage {
     /// `earlier` is that of the attempt before.
-    pub(super) fn new(
-        earlier: Option<Self>,
-        base: LogIndex,
-        databases: Vec<DatabaseId>,
-        free_bytes: u64,
-    ) -> Self {
+    pub(super) fn new(earlier: Option<Self>, databases: Vec<DatabaseId>, free_bytes: u64) -> Self {
         Self {
-            base,
             free_bytes,
             databases,
             since: Instant::now(),
@@ -59,18 +51,20 @@ impl Shortage {
 
 #[cfg(test)]
 mod tests {
+    use ringlite_raft::LogIndex;
+
     use super::*;
 
     #[test]
     fn more_space_a_dropped_database_or_time_allows_another_attempt() {
         let ids = [1, 2, 3].map(|id| DatabaseId(LogIndex(id)));
-        let shortage = Shortage::new(None, LogIndex(9), ids[..2].into(), 5 << 20);
+        let shortage = Shortage::new(None, ids[..2].into(), 5 << 20);
         let now = Instant::now();
         assert!(shortage.lasts(&ids, (5 << 20) + 4096, now));
         assert!(!shortage.lasts(&ids, 6 << 20, now));
         assert!(!shortage.lasts(&ids[1..], 5 << 20, now));
         assert!(!shortage.lasts(&ids, 5 << 20, now + PAUSE_MIN));
-        let again = Shortage::new(Some(shortage), LogIndex(9), ids.into(), 5 << 20);
+        let again = Shortage::new(Some(shortage), ids.into(), 5 << 20);
         assert!(again.lasts(&ids, 5 << 20, now + PAUSE_MIN));
     }
 }

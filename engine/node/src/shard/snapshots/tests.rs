@@ -27,8 +27,11 @@ fn head() -> SnapshotHead {
             applied: index,
             target: index,
             digest: None,
+            is_incomplete: false,
         }],
         writes: ringlite_replica::writes::SavedWrites::default(),
+        bytes: 0,
+        overwrites: false,
     }
 }
 
@@ -89,7 +92,8 @@ impl Member {
                 continue;
             };
             let rest = &file[slice.at.offset as usize..];
-            let (frame, file_bytes) = slice.encode(rest[..slice.bytes.min(rest.len())].to_vec());
+            let (frame, file_bytes) =
+                slice.encode(rest[..slice.bytes.min(rest.len())].to_vec(), None);
             let bytes = frame.encode();
             match file_bytes {
                 0 => departure.file_sent(),

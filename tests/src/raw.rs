@@ -107,7 +107,7 @@ impl RawConnection {
     /// If the request cannot be encoded, or the response is not of the protocol.
     pub fn ask(&mut self, request: &Request) -> Answer {
         self.say(request);
-        self.hear()
+        self.receive()
     }
 
     /// Sends a request.
@@ -129,7 +129,7 @@ impl RawConnection {
         };
         self.send(&header.encode());
         self.send(body);
-        self.hear()
+        self.receive()
     }
 
     /// Says that nothing else will be sent.
@@ -142,7 +142,7 @@ impl RawConnection {
     ///
     /// # Panics
     /// If it is not of the protocol.
-    pub fn hear(&mut self) -> Answer {
+    pub fn receive(&mut self) -> Answer {
         let mut header = [0; FRAME_HEADER_BYTES];
         if let Err(error) = self.stream.read_exact(&mut header) {
             return no_answer(&error);

@@ -206,7 +206,7 @@ fn a_crowd_of_slow_statements_costs_no_leadership() {
     for _ in 0..2 {
         crowd.iter_mut().for_each(|one| one.say(&slow));
         for one in &mut crowd {
-            let answer = one.hear();
+            let answer = one.receive();
             assert!(matches!(answer, Answer::Response(_)), "{answer:?}");
         }
     }

@@ -662,7 +662,7 @@ fn writes_in_doubt_at_a_failing_log() -> usize {
     process::signal(process, Signal::CONT);
 
     // The two followers are a quorum, and may respond before the leader's own write has failed.
-    let answers = writers.iter_mut().map(RawConnection::hear);
+    let answers = writers.iter_mut().map(RawConnection::receive);
     let (committed, failed): (Vec<_>, Vec<_>) =
         answers.partition(|answer| matches!(answer, Answer::Response(Response::Result { .. })));
     let told: Vec<_> = failed.into_iter().map(Answer::failure).collect();

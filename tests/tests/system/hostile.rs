@@ -50,7 +50,7 @@ fn what_is_not_the_protocol_is_refused_or_closed() {
     for version in [0, 2, u64::MAX, PROTOCOL_VERSION.swap_bytes()] {
         let mut connection = RawConnection::open(&address);
         connection.send(&version.to_le_bytes());
-        let (code, message) = connection.hear().failure();
+        let (code, message) = connection.receive().failure();
         assert_eq!(code, PROTOCOL, "{message}");
         assert!(message.contains("version 1"), "{message}");
         assert_eq!(connection.hear_end(), Answer::Closed);
@@ -522,7 +522,7 @@ fn large_answers_that_nobody_takes_leave_memory_to_others() {
         [[Value::Integer(60_000_000)]]
     );
     // The statements run concurrently, so any of them may have been too late.
-    let mut answers = deaf.into_iter().map(|mut connection| connection.hear());
+    let mut answers = deaf.into_iter().map(|mut connection| connection.receive());
     let rejected =
         answers.find(|answer| matches!(answer, Answer::Response(Response::Failure { .. })));
     let (code, message) = rejected.unwrap().failure();
@@ -552,7 +552,7 @@ fn query(sql: &str) -> Vec<u8> {
 fn hear_rows(connection: &mut RawConnection) -> Value {
     let mut last = None;
     loop {
-        match connection.hear() {
+        match connection.receive() {
             Answer::Response(Response::Rows(batch)) => {
                 last = batch.rows.into_iter().flatten().next_back().or(last);
                 if batch.complete {

@@ -216,7 +216,7 @@ fn an_interrupt_ends_a_long_statement() {
     let begun = Instant::now();
     let (code, message) = writer.ask(&interrupt).failure();
     assert_eq!(code, INTERRUPT, "{message}");
-    assert_eq!(writer.hear(), empty, "the interrupt has its answer too");
+    assert_eq!(writer.receive(), empty, "the interrupt has its answer too");
     assert!(begun.elapsed() < SOON);
 
     // Both connections are usable, and the lock is free.
@@ -301,9 +301,9 @@ fn is_told_in_spite_of_an_interrupt(
     connection.say(&Request::Interrupt { database: 0 });
     thread::sleep(Duration::from_millis(30));
     tell(Signal::CONT);
-    match connection.hear() {
+    match connection.receive() {
         Answer::Response(Response::Rows(_)) => {
-            assert_eq!(connection.hear(), Answer::Response(Response::Empty));
+            assert_eq!(connection.receive(), Answer::Response(Response::Empty));
             Some(true)
         }
         Answer::Response(Response::Empty) => Some(false),

@@ -41,7 +41,7 @@ fn pipeline(connection: &mut RawConnection, requests: &[Request]) -> Vec<u64> {
         request.encode(&mut bytes).unwrap();
     }
     connection.send(&bytes);
-    let code = |_| match connection.hear() {
+    let code = |_| match connection.receive() {
         Answer::Response(Response::Failure { code, .. }) => code,
         Answer::Response(_) => 0,
         other => panic!("{other:?}"),
@@ -115,7 +115,7 @@ fn an_error_that_a_closed_query_has_discarded_is_reported_again() {
     // that, the leader itself rejects the next statement, with another code.
     std::thread::sleep(std::time::Duration::from_secs(1));
     nodes.cluster(&["cancel", "app"]).succeeded();
-    while matches!(connection.hear(), Answer::Response(Response::Rows(_))) {}
+    while matches!(connection.receive(), Answer::Response(Response::Rows(_))) {}
     let close = Request::Interrupt { database: 0 };
     assert_eq!(pipeline(&mut connection, &[close]), [0]);
     assert_ne!(pipeline(&mut connection, &[text(INSERT)]), [0]);
@@ -145,7 +145,7 @@ fn a_loss_that_ends_an_interrupted_query_is_reported_again() {
             query.encode(&mut bytes).unwrap();
             (Request::Interrupt { database: 0 }.encode(&mut bytes)).unwrap();
             connection.send(&bytes);
-            while !matches!(connection.hear(), Answer::Response(Response::Empty)) {}
+            while !matches!(connection.receive(), Answer::Response(Response::Empty)) {}
             assert_eq!(pipeline(&mut connection, &[text(next)]), [code], "{write}");
             pipeline(&mut connection, &[text("ROLLBACK")]);
         }

@@ -551,23 +551,23 @@ fn ask_in_one_go(address: &str, digest: &Request) -> RawConnection {
     thread::sleep(Duration::from_millis(50));
     pipelined.send(rest);
     assert!(matches!(
-        pipelined.hear(),
+        pipelined.receive(),
         Answer::Response(Response::Server { .. })
     ));
     assert_eq!(
-        pipelined.hear(),
+        pipelined.receive(),
         Answer::Response(Response::Database { id: 0 })
     );
-    assert_eq!(row_count(pipelined.hear()), 1);
+    assert_eq!(row_count(pipelined.receive()), 1);
     assert!(matches!(
-        pipelined.hear(),
+        pipelined.receive(),
         Answer::Response(Response::Status { .. })
     ));
     assert!(matches!(
-        pipelined.hear(),
+        pipelined.receive(),
         Answer::Response(Response::Digest { .. })
     ));
-    assert_eq!(row_count(pipelined.hear()), 1);
+    assert_eq!(row_count(pipelined.receive()), 1);
     pipelined
 }
 

@@ -18,9 +18,9 @@ fn a_wait_for_the_write_lock_is_attributed_to_the_lock() {
     let send_write = |timeout_ms| RawConnection::with_write(address, "app", sql, timeout_ms);
     let mut waiting = send_write(600_000);
     // The first write has waited at least as long as this one.
-    send_write(3_000).hear().failure();
+    send_write(3_000).receive().failure();
     holder.execute("COMMIT", &[]).unwrap();
-    let result = waiting.hear();
+    let result = waiting.receive();
     assert!(matches!(result, Answer::Response(Response::Result { .. })));
 
     let slow = wait_until("the end of a period", || {

@@ -138,7 +138,7 @@ fn reads_of_sessions_and_of_a_follower_are_listed_and_cancelled() {
 
     cancel(&nodes, &of_session);
     let stopped = "an operator has stopped the statement";
-    assert!(session.hear().failure().1.contains(stopped));
+    assert!(session.receive().failure().1.contains(stopped));
     let id = of_session["id"].to_string();
     let again = nodes.cluster(&["cancel", "--statement", &id]);
     assert!(again.refusal().contains("no statement"), "{again:?}");
@@ -173,11 +173,11 @@ fn lock_waits_count_whether_they_succeed_or_time_out() {
     let address = &nodes.addresses()[0];
     let send_write = |sql, timeout_ms| RawConnection::with_write(address, "app", sql, timeout_ms);
     let mut patient = send_write("INSERT INTO t VALUES (1)", 600_000);
-    send_write("DELETE FROM t", 100).hear().failure();
+    send_write("DELETE FROM t", 100).receive().failure();
     cancel(&nodes, &listed);
-    assert!(holder.hear().failure().1.contains("an operator"));
+    assert!(holder.receive().failure().1.contains("an operator"));
     assert!(matches!(
-        patient.hear(),
+        patient.receive(),
         Answer::Response(Response::Result { .. })
     ));
 

@@ -146,7 +146,7 @@ impl JointCommits {
             true => self.step_with_extensions(statement, connection),
             false => statement.step(),
         };
-        self.settle(&stepped);
+        let stepped = self.settle(stepped);
         if self.watch.has_failed_comparison() {
             drop(statement.reset());
             return Err(self.roll_back_failed_comparison(connection));
@@ -163,11 +163,16 @@ impl JointCommits {
         self.watch.take_failed_comparison()
     }
 
-    /// Called after each SQLite call that may have committed.
-    pub(super) fn settle<T>(&self, ended: &Result<T, Error>) {
+    /// Called after each SQLite call that may have committed. SQLite reports the rejected commit of
+    /// a stopped run as a failed constraint, which this turns into an interrupt.
+    pub(super) fn settle<T>(&self, ended: Result<T, Error>) -> Result<T, Error> {
         if self.has_attached() {
             self.end(ended.as_ref().is_err_and(has_lost_commit));
         }
+        ended.map_err(|error| match error.code() {
+            ffi::SQLITE_CONSTRAINT_COMMITHOOK if self.watch.is_stopped() => Error::interrupted(),
+            _ => error,
+        })
     }
 
     /// Completes or undoes the joint commit, if one has begun. Returns whether it has undone one.
@@ -304,7 +309,7 @@ mod tests {
         session.execute_batch("CREATE TEMP TABLE u (a)").unwrap();
         neighbour.execute_batch("COMMIT").unwrap();
         let committed = other.commit_point();
-        joint.settle::<()>(&Err(Error::misuse(ffi::SQLITE_FULL, "the disk is full")));
+        drop(joint.settle::<()>(Err(Error::misuse(ffi::SQLITE_FULL, "the disk is full"))));
 
         assert_eq!(other.commit_point(), committed);
     }

@@ -44,6 +44,7 @@ impl Clients {
             request,
             since_tick,
             writes,
+            is_interrupted: false,
         });
         let databases = session.databases.clone();
         if writes {
@@ -139,7 +140,8 @@ impl Clients {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
-        if session.long_run().is_some() {
+        if let Some(run) = session.long_run_mut() {
+            run.is_interrupted = true;
             context.effects.push_back(Effect::StopRun {
                 session: id,
                 reason: StopReason::Interrupted,

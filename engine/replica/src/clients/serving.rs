@@ -347,7 +347,10 @@ impl Clients {
         let reply = match outcome {
             Outcome::Reply(reply) if ends_database => return Some((databases[0], reply)),
             Outcome::NeedsWriteLock(work) => {
-                self.park(context, request, work, None);
+                match (ended.run.on_worker.as_ref()).is_some_and(|run| run.is_interrupted) {
+                    true => self.reject_waiting(context, request, Error::interrupted()),
+                    false => self.park(context, request, work, None),
+                }
                 None
             }
             Outcome::Reply(reply) => Some(Ok(reply)),

@@ -89,6 +89,8 @@ pub(super) struct LongRun {
     pub(super) since_tick: u64,
     /// Whether it has begun to write.
     pub(super) writes: bool,
+    /// Whether its client has interrupted it. It may end without noticing that.
+    pub(super) is_interrupted: bool,
 }
 
 /// A request that waits for its session.
@@ -159,6 +161,10 @@ impl Session {
     /// Its run, if that is on another thread.
     pub(super) fn long_run(&self) -> Option<&LongRun> {
         self.run.as_ref()?.on_worker.as_ref()
+    }
+
+    pub(super) fn long_run_mut(&mut self) -> Option<&mut LongRun> {
+        self.run.as_mut()?.on_worker.as_mut()
     }
 
     /// Whether an application thread has borrowed its connection.

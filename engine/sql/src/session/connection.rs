@@ -186,8 +186,7 @@ impl SessionConnection {
     /// # Errors
     /// Those of [`Statement::reset`].
     pub(super) fn reset(&self, statement: &mut Statement) -> Result<(), Error> {
-        let ended = statement.reset();
-        self.joint.settle(&ended);
+        let ended = self.joint.settle(statement.reset());
         self.end_implicit(statement, ended.as_ref().err())
             .and(ended)
     }

@@ -333,6 +333,19 @@ fn an_interrupt_stops_running_and_waiting_requests() {
 }
 
 #[test]
+fn an_interrupted_run_does_not_queue_for_the_lock() {
+    let (mut node, session) = leading(|_| ());
+    let script = node.execute(session, &format!("SAVEPOINT s; RELEASE s; {INSERT}"));
+    let returned = node.run_on_worker();
+    node.handle_inputs([Input::Interrupted { session }]);
+    node.report_end(returned);
+    node.finish_workers();
+    node.commit_all();
+    assert!(is_interrupted(&node.reply(script)));
+    assert_eq!(node.rows(), 0);
+}
+
+#[test]
 fn the_lock_of_a_client_that_left_is_free_when_its_statement_has_ended() {
     let (mut node, first) = leading(|_| ());
     let second = node.open(2);

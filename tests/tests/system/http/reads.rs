@@ -121,6 +121,11 @@ fn queries_are_answered_as_rqlite_does() {
             format!("INSERT INTO t {ENDLESS}"),
             "execute timeout",
         ),
+        (
+            "request",
+            "INSERT INTO t VALUES (2) RETURNING randomblob(30000000)".to_owned(),
+            "execute timeout",
+        ),
     ] {
         let stopped = first(&format!("/db/{path}?db_timeout=20ms"), &sql);
         assert!(

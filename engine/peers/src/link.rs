@@ -197,8 +197,9 @@ impl PeerLink {
                 }
                 Ok((_, response)) if response.verdict == Verdict::NotFormed => {
                     self.log_outage(&mut outage, &response.verdict);
-                    // It is about to join, and may be waiting for the next hello.
-                    delay = REDIAL_AFTER;
+                    // It is about to join, and may be waiting for the next hello. A slow response
+                    // shows that it needs its CPU for that.
+                    delay = REDIAL_AFTER.max(started.elapsed());
                 }
                 Ok((_, response)) => {
                     if last_rejection != Some(response.verdict) {

@@ -30,11 +30,12 @@ pub(super) fn plain_name(name: String) -> String {
     }
 }
 
-/// Puts SQLite's own text into a busy error. Applications such as LXD retry if they find it.
+/// Puts SQLite's own text into a busy error, including a write conflict. Applications such as LXD
+/// retry if they find it.
 pub(super) fn with_busy_text(mut response: Response) -> Response {
     const BUSY_TEXT: &str = "database is locked";
     if let Response::Failure { code, message } = &mut response
-        && *code == FailureCode::Busy as u64
+        && *code & 0xff == FailureCode::Busy as u64
         && !message.contains(BUSY_TEXT)
     {
         *message = format!("{BUSY_TEXT}: {message}");
@@ -135,6 +136,16 @@ pub(super) fn is_commit(request: &ShardRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_conflict_has_the_text_of_a_busy_error() {
+        let conflict = |message: &str| Response::Failure {
+            code: rusqlite::ffi::SQLITE_BUSY_SNAPSHOT as u64,
+            message: message.into(),
+        };
+        let explained = with_busy_text(conflict("a conflict"));
+        assert_eq!(explained, conflict("database is locked: a conflict"));
+    }
 
     #[test]
     fn a_name_may_have_settings_for_plain_sqlite() {

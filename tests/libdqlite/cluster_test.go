@@ -81,10 +81,12 @@ func (c *cluster) shell(format string, arguments ...any) string {
 }
 
 // start runs a node on the libdqlite.so.0 in a directory, or on the system's if that is empty.
-func (c *cluster) start(n int, libraries string) {
-	process := exec.Command("nsenter", fmt.Sprintf("--net=/run/netns/%s%d", c.name, n),
-		os.Getenv("APPLICATION"), "-pem", "pem", "-directory", fmt.Sprint(n),
-		"-address", fmt.Sprintf("10.0.0.1%d:9001", n))
+// The wrapper is a command that runs it.
+func (c *cluster) start(n int, libraries string, wrapper ...string) {
+	process := exec.Command("nsenter", fmt.Sprintf("--net=/run/netns/%s%d", c.name, n))
+	process.Args = append(process.Args, wrapper...)
+	process.Args = append(process.Args, os.Getenv("APPLICATION"), "-pem", "pem",
+		"-directory", fmt.Sprint(n), "-address", fmt.Sprintf("10.0.0.1%d:9001", n))
 	if n > 0 {
 		process.Args = append(process.Args, "-join", "10.0.0.10:9001")
 	}
@@ -162,6 +164,23 @@ func (c *cluster) waitUntil(what string, holds func() bool) {
 			c.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
+}
+
+// endsBeforeCommit waits until a node has ended or has committed, and reports which.
+func (c *cluster) endsBeforeCommit(n int) bool {
+	c.t.Helper()
+	node := c.nodes[n]
+	c.waitUntil("an end or a commit", func() bool {
+		select {
+		case <-node.ended:
+			return true
+		default:
+			return node.commits > 0
+		}
+	})
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	return node.commits == 0
 }
 
 // waitForCommits waits until each of the nodes has made `count` more commits.

@@ -1,6 +1,7 @@
 package libdqlite
 
 import (
+	"fmt"
 	"math/rand"
 	"os"
 	"regexp"
@@ -93,4 +94,38 @@ func TestAClusterOfDqliteIsImportedAndCanSwitchBack(t *testing.T) {
 	}
 	c.waitForCommits(1, 0)
 	c.verify(0)
+}
+
+// Node 0 is killed at each step of its import. Of the running nodes, only it has the last writes.
+func TestAnImportThatIsInterruptedAtAnyStepResumes(t *testing.T) {
+	if os.Getenv("LONG") == "" {
+		t.Skip("it takes minutes")
+	}
+	c := newCluster(t, "steps")
+	c.form(systemLibrary)
+	c.waitForCommits(50, 0, 1, 2)
+	c.kill(1)
+	c.waitForCommits(10, 0, 2)
+	c.kill(2)
+	c.kill(0)
+	c.shell("mkdir saved && cp -a 0 1 saved")
+	beforeSwitch := c.committed
+	for _, call := range []string{"fsync", "/^rename", "/^unlink"} {
+		for count, wasKilled := 1, true; wasKilled; count++ {
+			c.shell("rm -r 0 1 && cp -a saved/* .")
+			c.committed = beforeSwitch
+			c.start(1, ringliteLibrary)
+			c.start(0, ringliteLibrary, "strace", "-D", "-f", "-o", "/dev/null", "-e", "trace="+call,
+				"-e", fmt.Sprintf("inject=%s:signal=KILL:when=%d", call, count))
+			if wasKilled = c.endsBeforeCommit(0); !wasKilled && count == 1 {
+				t.Fatalf("the node was not killed at its first %s", call)
+			}
+			c.kill(0)
+			c.start(0, ringliteLibrary)
+			c.waitForCommits(1, 0)
+			c.verify(0)
+			c.kill(0)
+			c.kill(1)
+		}
+	}
 }

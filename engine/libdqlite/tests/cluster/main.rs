@@ -1,6 +1,8 @@
 //! Clusters whose members the application manages, as go-dqlite does. `tests/libdqlite` runs Go
 //! programs on the built library.
 
+mod interruptions;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};

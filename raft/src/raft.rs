@@ -169,17 +169,21 @@ impl Raft {
             raft.events.push(Effect::Committed { up_to });
         }
         raft.clear_settled_debt();
-        raft.restart_election_timer();
-        if let Some(ticks) = raft.config.first_timeout_ticks
-            && raft.hard_state.term == Term(0)
-            && raft.config.lease_ticks == 0
-        {
-            raft.timers.election_timeout = ticks;
-        }
-        if raft.is_sole_voter() && raft.may_campaign() && !raft.may_have_promised() {
-            raft.campaign(false);
-        }
+        raft.schedule_first_election();
         Ok(raft)
+    }
+
+    fn schedule_first_election(&mut self) {
+        self.restart_election_timer();
+        if let Some(ticks) = self.config.first_timeout_ticks
+            && self.hard_state.term == Term(0)
+            && self.config.lease_ticks == 0
+        {
+            self.timers.election_timeout = ticks;
+        }
+        if self.is_sole_voter() && self.may_campaign() && !self.may_have_promised() {
+            self.campaign(false);
+        }
     }
 
     /// Processes an input. The next [`Raft::take_effects`] returns its effects.

@@ -38,6 +38,16 @@ pub(crate) enum RecoverError {
         /// The directory.
         path: PathBuf,
     },
+    /// It would start an empty cluster, which could take over the continuous backup.
+    #[error(
+        "{} has no data, because its node is a spare or has only just joined: recover another \
+         member, or start a new cluster from a backup",
+        path.display()
+    )]
+    NoData {
+        /// The directory.
+        path: PathBuf,
+    },
     /// Nobody has said yes.
     #[error("nothing was changed: confirm on a terminal, or use --yes")]
     NotConfirmed,
@@ -53,6 +63,10 @@ pub(crate) enum RecoverError {
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
     (forced.iter()).try_for_each(ForcedRecovery::require_complete_files)?;
+    if forced.iter().all(ForcedRecovery::has_no_data) {
+        let path = args.directory.clone();
+        return Err(RecoverError::NoData { path });
+    }
     // An earlier attempt may have been interrupted between two shards.
     forced.retain(|shard| !shard.is_unnecessary());
     if forced.is_empty() {
@@ -120,6 +134,9 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     } else if !forced.identity_lost() {
         lines.push(format!("Node {node} is the only member of its cluster."));
     }
+    if forced.is_spare() {
+        lines.push("LOST: all writes since it became a spare.".to_owned());
+    }
     if let Some(fault) = forced.fault() {
         lines.push(format!("Its log is corrupt: {fault}."));
     }
@@ -137,7 +154,7 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     }
     lines.extend(forced.missing_databases().map(explain_missing));
     if forced.votes_lost() {
-        lines.push("Both copies of its hard state are corrupt: its vote is unknown.".to_owned());
+        lines.push("Its hard state is corrupt or outdated: its vote is unknown.".to_owned());
     }
     lines
 }
@@ -154,14 +171,17 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
         }
     };
     let path = path.display();
-    format!("LOST: database {database:?} will be dropped. Its file {path} {cause}.")
+    format!(
+        "LOST: database {database:?} will be dropped. Its file {path} {cause}. To load it from a \
+         continuous backup, choose a time before this recovery with --at."
+    )
 }
 
 fn confirms() -> io::Result<bool> {
     if !io::stdin().is_terminal() {
         return Ok(false);
     }
-    eprint!("Go on? Type yes: ");
+    eprint!("Continue? Type yes: ");
     io::stderr().flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

@@ -43,6 +43,12 @@ pub struct Owner<'a> {
     pub is_managed: bool,
 }
 
+impl Owner<'_> {
+    fn joins(&self) -> bool {
+        self.cluster.is_empty() && self.bootstrap_address.is_none()
+    }
+}
+
 /// A locked data directory with its identity, as seen by one of the node's shards.
 #[derive(Clone)]
 pub struct DataDirectory {
@@ -71,7 +77,11 @@ impl DataDirectory {
             reserved.release_ballast_if_full();
         }
         probe_writes(root)?;
-        let mut identity = match Identity::load(root)? {
+        // A node that could not bootstrap has no state, and may join instead.
+        let stored = Identity::load(root)?.filter(|stored| {
+            stored.joins || stored.cluster.is_some() || owner.is_managed || !owner.joins()
+        });
+        let mut identity = match stored {
             Some(identity) if identity.is_half_forced => {
                 return Err(StorageError::HalfForced {
                     path: root.to_owned(),
@@ -149,7 +159,8 @@ impl DataDirectory {
         &self.identity
     }
 
-    pub(super) fn root(&self) -> &Path {
+    /// The directory itself.
+    pub fn root(&self) -> &Path {
         &self.root
     }
 
@@ -291,6 +302,9 @@ fn create_private(path: &Path) -> Result<(), StorageError> {
 pub(super) fn lock_existing(root: &Path) -> Result<File, StorageError> {
     let first = shard_directory::path_in(root, 0);
     match first.metadata() {
+        Err(_) if shard_directory::has_been_used(root) => Err(StorageError::ManifestLost {
+            path: first.join("manifest"),
+        }),
         Err(source) => Err(StorageError::io("read", &first, source)),
         Ok(_) => lock(root),
     }
@@ -460,7 +474,8 @@ fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result
         } else {
             format!("a cluster of {found}")
         };
-        return Err(other(found, format!("a node of a cluster of {wanted}")));
+        let wanted = format!("a node of a cluster of {wanted}: correct --cluster, or omit it");
+        return Err(other(found, wanted));
     }
     Ok(())
 }
@@ -485,8 +500,7 @@ fn set_aside_and_rejoin(
     claim: &Claim,
     owner: &Owner<'_>,
 ) -> Result<Identity, StorageError> {
-    let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
-    if !joins && !owner.is_managed && !claim.is_of_this_directory {
+    if !owner.joins() && !owner.is_managed && !claim.is_of_this_directory {
         return Err(StorageError::GaveWay {
             path: root.to_owned(),
             member: claim.member.clone(),
@@ -534,7 +548,7 @@ fn set_aside_and_rejoin(
 
 fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError> {
     let incarnation = new_incarnation(root)?;
-    let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
+    let joins = owner.joins();
     let member = |id: NodeId, address: &str| KnownMember {
         id: id.0,
         address: address.to_owned(),

@@ -5,7 +5,7 @@
 //! invalidates anything after a corrupt record. It begins with a configuration whose only member is
 //! this node. Every file that is changed or invalidated is copied first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use super::manifest;
 use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
-use super::{StorageError, directory, predecessors, segment};
+use super::{Hint, StorageError, directory, predecessors, segment};
 use ringlite_runtime::database_mark;
 
 /// The planned recovery of one shard. Nothing is changed before [`ForcedRecovery::apply_all`],
@@ -68,7 +68,7 @@ impl ForcedRecovery {
         let lock = Arc::new(directory::lock_existing(root)?);
         super::version_check::reject_newer(root, shard_directory::count_shards(root))?;
         let identity = match Identity::load(root) {
-            Err(StorageError::IdentityLost { .. }) if shard_directory::has_hard_state(root) => {
+            Err(StorageError::IdentityLost { .. }) if shard_directory::has_been_used(root) => {
                 Some(Self::reconstruct_identity(root, &lock)?)
             }
             Err(StorageError::IdentityLost { .. }) => None,
@@ -142,6 +142,16 @@ impl ForcedRecovery {
         members.find(|member| member.incarnation == self.identity.incarnation)
     }
 
+    /// The addresses of the other members, by incarnation.
+    fn other_members(&self) -> BTreeMap<u64, String> {
+        let members = self.configuration.members().iter();
+        let logged = members.filter_map(member::Member::of);
+        let logged = logged.map(|member| identity::KnownMember::from(&member));
+        let all = self.identity.members.iter().cloned().chain(logged);
+        let others = all.filter(|it| ![0, self.identity.incarnation].contains(&it.incarnation));
+        others.map(|it| (it.incarnation, it.address)).collect()
+    }
+
     /// The shard of this plan.
     pub fn place(&self) -> ShardPlace {
         ShardPlace {
@@ -185,7 +195,7 @@ impl ForcedRecovery {
 
     /// Whether all files are readable, so that the recovery loses nothing that this node has.
     pub(super) fn is_intact(&self) -> bool {
-        let is_lost = self.votes_lost || self.identity_lost() || self.identity.is_half_forced;
+        let is_lost = self.votes_lost() || self.identity_lost() || self.identity.is_half_forced;
         let has_whole_databases = self.missing.is_empty() && self.torn_databases().is_empty();
         !is_lost && self.fault().is_none() && has_whole_databases
     }
@@ -223,10 +233,20 @@ impl ForcedRecovery {
         owed.filter(|owed| *owed > self.recovered.end())
     }
 
-    /// Whether both copies of the hard state were corrupt. The node's vote is then unknown, but no
-    /// longer matters.
+    /// Whether the hard state was corrupt, or older than the log. The node's vote is then unknown,
+    /// but no longer matters.
     pub fn votes_lost(&self) -> bool {
-        self.votes_lost
+        self.votes_lost || self.recovered.hard_state.term < self.end().term
+    }
+
+    /// Whether the node has never received the log, as a spare.
+    pub fn has_no_data(&self) -> bool {
+        self.last() == LogIndex::ZERO && self.is_intact() && self.identity.joins
+    }
+
+    /// Whether the node had stopped receiving the log.
+    pub fn is_spare(&self) -> bool {
+        (self.own_member()).is_some_and(|member| !member.role.replicates())
     }
 
     /// Whether the identity was corrupt or missing.
@@ -278,6 +298,10 @@ impl ForcedRecovery {
         };
         let (root, mut identity) = (first.directory.data().to_owned(), first.identity.clone());
         let kept = Self::keep_copies_of_all(&shards)?;
+        let former = first.other_members();
+        if !former.is_empty() {
+            Hint::FormerMembers.save(&root, &former)?;
+        }
         identity.is_half_forced = true;
         identity.save(&root)?;
         for (shard, kept) in shards.into_iter().zip(kept) {

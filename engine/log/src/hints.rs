@@ -20,32 +20,41 @@ pub enum Hint {
     RecoveredMembers,
     /// The origins of the recovered clusters that this node does not follow.
     RejectedRecoveries,
+    /// The addresses of the members that `ringlite recover` has removed, by incarnation.
+    FormerMembers,
+}
+
+impl Hint {
+    fn path_in(self, root: &Path) -> PathBuf {
+        root.join(match self {
+            Hint::PeerHomes => "peer-homes",
+            Hint::RecoveredMembers => "recovered-members",
+            Hint::RejectedRecoveries => "rejected-recoveries",
+            Hint::FormerMembers => "former-members",
+        })
+    }
+
+    /// Replaces its file in a data directory. This blocks.
+    pub(super) fn save(self, root: &Path, value: &impl Serialize) -> Result<(), StorageError> {
+        let path = self.path_in(root);
+        replace(&path, value).map_err(|source| StorageError::io("write", &path, source))
+    }
 }
 
 impl DataDirectory {
     /// Reads a hint file. Returns the default value if it is missing or corrupt.
     pub fn load_hint<T: DeserializeOwned + Default>(&self, hint: Hint) -> T {
-        let bytes = std::fs::read(self.hint_path(hint)).unwrap_or_default();
+        let bytes = std::fs::read(hint.path_in(self.root())).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
     /// Replaces a file durably, since it is needed most after a power loss. A failure is logged.
     pub async fn save_hint(&self, hint: Hint, value: impl Serialize + Send + 'static) {
-        let path = self.hint_path(hint);
-        let saved = executor::unblock_write(move || {
-            replace(&path, &value).map_err(|source| StorageError::io("write", &path, source))
-        });
+        let root = self.root().to_owned();
+        let saved = executor::unblock_write(move || hint.save(&root, &value));
         if let Err(error) = saved.await {
             warn!("{error}");
         }
-    }
-
-    fn hint_path(&self, hint: Hint) -> PathBuf {
-        self.shard().data().join(match hint {
-            Hint::PeerHomes => "peer-homes",
-            Hint::RecoveredMembers => "recovered-members",
-            Hint::RejectedRecoveries => "rejected-recoveries",
-        })
     }
 }
 

@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
+use ringlite_formation::discovery::{Newcomer, Pledge, Proposal};
 use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
-use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
 use super::age::{self, Uptime};
@@ -354,7 +354,7 @@ impl Identity {
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return match shard_directory::has_hard_state(data) {
+                return match shard_directory::has_been_used(data) {
                     true => Err(lost("it is missing")),
                     false => Ok(None),
                 };

@@ -111,8 +111,8 @@ pub enum StorageError {
         /// The operating system's error.
         source: std::io::Error,
     },
-    /// A recovery to a list of members cannot be requested or continued.
-    #[error("{} cannot be recovered to a list of members: {what}", path.display())]
+    /// A recovery cannot be requested or continued.
+    #[error("{} cannot be recovered: {what}", path.display())]
     PendingRecovery {
         /// The directory.
         path: PathBuf,
@@ -209,7 +209,9 @@ pub enum StorageError {
     },
     /// Both copies of the hard state are corrupt.
     #[error(
-        "both copies in {} are corrupt: the node's vote is unknown, so it must not start",
+        "both copies in {} are corrupt or missing: the node's vote is unknown, so it must not \
+         start. If this is a single node, or its cluster has lost its quorum, run `ringlite \
+         recover`; otherwise start it with an empty data directory and --join",
         path.display()
     )]
     HardStateLost {
@@ -218,8 +220,11 @@ pub enum StorageError {
     },
     /// Both copies of the manifest are corrupt or unsupported.
     #[error(
-        "both copies of {} are corrupt or of another version: the state of the database files is \
-         unknown, so the node must not start",
+        "both copies of {} are corrupt, missing or of another version: the state of the database \
+         files is unknown, so the node must not start. Start it with an empty data directory and \
+         --join. If no other member has the data, start a new cluster, and load a backup with \
+         `ringlite restore`, or else the files in this node's directories named `databases`, \
+         which may be outdated or corrupt",
         path.display()
     )]
     ManifestLost {

@@ -2,8 +2,8 @@
 //!
 //! A request only records the list in the identity. The directory may then be copied, and each copy
 //! adopts one of the listed ids at its first start. The members compare their logs
-//! (`ringlite_replica::comparison`). The source applies a [forced recovery](crate::forced_recovery)
-//! to the list, and the others set their data aside.
+//! (`ringlite_formation::comparison`). The source applies a
+//! [forced recovery](crate::forced_recovery) to the list, and the others set their data aside.
 
 use std::collections::BTreeMap;
 use std::path::Path;

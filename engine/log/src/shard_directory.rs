@@ -141,7 +141,11 @@ impl ShardDirectory {
         Err(StorageError::OtherNode {
             path: path.to_owned(),
             found: name((cluster, incarnation)),
-            wanted: name(wanted),
+            wanted: format!(
+                "{}: put this node's own file back, or start it with an empty data directory and \
+                 --join",
+                name(wanted)
+            ),
         })
     }
 }
@@ -162,8 +166,17 @@ pub(super) fn count_shards(root: &Path) -> u32 {
     shards.count() as u32
 }
 
-/// Whether any shard has a hard state, so that the node may have voted.
-pub(super) fn has_hard_state(root: &Path) -> bool {
-    let mut shards = (0..count_shards(root)).map(|shard| path_in(root, shard));
-    shards.any(|shard| hard_state::path_in(&shard).exists())
+/// Whether any shard has a file of a node that has run, which may have voted or have data.
+pub(super) fn has_been_used(root: &Path) -> bool {
+    let has_files = |path: PathBuf| {
+        path.read_dir()
+            .is_ok_and(|mut files| files.next().is_some())
+    };
+    (0..SHARDS_MAX)
+        .map(|shard| path_in(root, shard))
+        .any(|shard| {
+            hard_state::path_in(&shard).exists()
+                || manifest::paths_in(&shard).iter().any(|path| path.exists())
+                || has_files(shard.join("databases"))
+        })
 }

@@ -4,8 +4,10 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use ringlite_formation::discovery::{
+    Answer, Decision, Newcomer, Obstacle, Pledge, Proposal, Seeker,
+};
 use ringlite_raft::NodeId;
-use ringlite_replica::discovery::{Answer, Decision, Newcomer, Obstacle, Pledge, Proposal, Seeker};
 use ringlite_replica::member::check_address;
 
 use super::handshake::{Hello, Purpose};

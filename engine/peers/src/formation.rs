@@ -33,8 +33,11 @@ pub enum FormationError {
     /// The other members know this node with a different directory.
     #[error(
         "this data directory is empty, but {peer} reports that the cluster has started before with \
-         node {}: its old directory may have voted, so it must not start empty under the same id \
-         (restore the old directory, or remove the member and join a new one)", node.0
+         node {}: its old directory may have voted, so it must not start empty under the same id. \
+         If its directory was only moved, put it back; an older copy of it can lose commits. \
+         Otherwise remove the member with `ringlite cluster remove`, and join a new one with \
+         --join instead of --cluster and --id. If the others have no quorum, run `ringlite \
+         recover` on one of them", node.0
     )]
     DirectoryLost { peer: NodeAddress, node: NodeId },
     /// A member is configured differently.

@@ -142,7 +142,7 @@ pub enum Frame {
         /// The CRC-32 of as many pages as the node has chosen; none if the database is shorter.
         checksums: Vec<u32>,
     },
-    /// The member has no space for a second copy of the databases. From format level 10 on.
+    /// The member has space for one copy of the databases, but not for two. From format level 10.
     NoSpace,
 }
 

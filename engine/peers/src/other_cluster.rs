@@ -54,6 +54,12 @@ pub async fn identify(
     (response.cluster != 0 && (!is_own || has_joined_clone)).then_some(Stranger::OtherCluster)
 }
 
+/// The cluster of the node at an address, if it runs on the data directory `incarnation`.
+pub async fn cluster_at(peers: &Peers, address: &str, incarnation: u64) -> Option<u128> {
+    let response = probe(peers, address, 0).await?;
+    (response.incarnation == incarnation && response.cluster != 0).then_some(response.cluster)
+}
+
 /// Completes the response of a member that knows its leader, if the hello is a probe.
 pub fn report_leader(request: &Hello, response: &mut Hello) {
     if (request.purpose, request.target) == (Purpose::Link, NodeId(0)) {

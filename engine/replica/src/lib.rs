@@ -74,8 +74,8 @@ pub use interface::{
 };
 pub use member::NodeAddress;
 pub use members::{
-    Caller, FollowerReport, FormatLevels, GuidanceStamp, Hold, Impairment, OwnCluster, comparison,
-    discovery, follows, is_duplicate, is_young, succession,
+    Caller, FollowerReport, FormatLevels, GuidanceStamp, Hold, Impairment, OwnCluster, follows,
+    is_duplicate, is_young, succession,
 };
 pub use positions::Positions;
 pub use replica::Replica;

@@ -6,9 +6,8 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use ringlite_replica::{DatabaseId, Input, Offer, payload::DatabaseChange};
-use ringlite_vfs::{Staged, Verdict, VfsError};
+use ringlite_vfs::{PageBuffer, Staged, Verdict, VfsError};
 
-use super::page_buffer::PageBuffer;
 use super::watch::Waiting;
 use super::{Paused, Sql};
 
@@ -97,7 +96,7 @@ impl Sql {
         let staged = staged.unwrap_or_else(|| PageBuffer::of(database.stage()));
         self.large
             .staged
-            .insert(change.database, staged.add(change.pages));
+            .insert(change.database, staged.with(change.pages));
     }
 
     /// Whether other threads are writing chunks of a large transaction or a restore.

@@ -28,7 +28,6 @@ mod last_error;
 mod limits;
 mod long_work;
 pub mod memory;
-mod page_buffer;
 mod pragmas;
 mod program;
 pub mod progress;

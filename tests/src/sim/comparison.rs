@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use ringlite_formation::comparison::{Decision, Report, decide};
 use ringlite_raft::{EntryId, LogIndex, NodeId, Term};
-use ringlite_replica::comparison::{Decision, Report, decide};
 
 use super::random::Random;
 use super::tally::{Kind, Tally};

@@ -2,6 +2,7 @@
 //!
 //! Tests that change or observe a whole process have binaries of their own in the parent directory.
 
+mod advice;
 mod any_size;
 mod archive;
 mod async_client;

@@ -312,7 +312,7 @@ fn a_member_that_has_lost_its_directory_may_not_come_back_as_if_nothing_were() {
     for word in [
         "data directory is empty",
         "started before",
-        "restore the old directory",
+        "an older copy of it can lose commits",
         "join a new one",
     ] {
         assert!(words.contains(word), "{word:?} is not in: {words}");

@@ -18,6 +18,7 @@ fn directory_of(acts: Vec<DatabaseAct>, (id, applied): (u64, u64)) -> tempfile::
     let root = data.path().to_owned();
     with_executor(async move || {
         let (mut run, _directory) = Run::begin(&root).await;
+        run.save(1);
         for (index, act) in (1..).zip(acts) {
             let payload = encode_act(&act);
             run.append(

@@ -145,10 +145,13 @@ impl Members {
     pub(super) fn report_own_removal(&self) {
         if self.replica.with(Replica::is_removed) && !self.has_logged_removal.replace(true) {
             let prefix = self.peers.place().prefix();
+            let remedy = match self.peers.identity().is_managed {
+                true => "add it again",
+                false => "start it with an empty data directory and --join",
+            };
             warn!(
                 "{prefix}this node was removed from the cluster: it no longer serves requests \
-                 and can be stopped; to bring it back, start it with an empty data directory \
-                 and --join"
+                 and can be stopped; to bring it back, {remedy}"
             );
         }
     }
@@ -158,8 +161,8 @@ impl Members {
         let warning = |(NodeId(id), [one, other]): (NodeId, [&str; 2])| {
             format!(
                 "node {id} runs twice, at {one} and at {other}, on copies of one data directory, \
-                 which can lose commits: stop the copy, and start it with an empty data directory \
-                 and --join"
+                 which can lose commits: stop the copy, save any data that only it has, and start \
+                 it with an empty data directory and --join"
             )
         };
         let warnings = Vec::from_iter(self.copies.borrow().found(Instant::now()).map(warning));

@@ -47,6 +47,8 @@ const INTRODUCE_RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The first voter of a new cluster starts an election after this many ticks, and each further
 /// voter this many ticks later than the one before.
 const FIRST_TIMEOUT_TICKS: u32 = 5;
+const REMEDY: &str = "If this is a single node, or its cluster has lost its quorum, run `ringlite \
+                      recover`; otherwise start it with an empty data directory and --join";
 
 /// The configuration that all shards of a node start with.
 #[derive(Clone)]
@@ -379,7 +381,11 @@ async fn start_shard(
         recovered.restored_log()?,
         &recovered.manifest.databases,
     )
-    .map_err(|error| settings(format!("the data directory is inconsistent: {error}")))?
+    .map_err(|error| {
+        settings(format!(
+            "the data directory is inconsistent: {error}. {REMEDY}"
+        ))
+    })?
     .with_writes(&recovered.manifest.writes);
     let sql = start_sql(directory, setup)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
@@ -450,6 +456,7 @@ fn contact_members(
             let (seeds, checked) = (setup.join.clone(), setup.seeds_checked.clone());
             executor::spawn(Rc::clone(shard).watch_seeds(seeds, checked)).detach();
         }
+        executor::spawn(Rc::clone(shard).watch_former_members(directory.clone())).detach();
         executor::spawn(save_homes(Rc::clone(shard), directory.clone())).detach();
         let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
         executor::spawn(super::function_checks::watch(

@@ -2,8 +2,6 @@
 
 mod capture;
 mod changes;
-pub mod comparison;
-pub mod discovery;
 mod duplicate_cluster;
 mod full_disks;
 mod leadership_transfer;

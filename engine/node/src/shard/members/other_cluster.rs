@@ -1,12 +1,13 @@
 //! Reacts to a `--join` that names another running cluster: an unused node moves there, and any
-//! other one warns.
+//! other one warns. A recovered node warns if one of its former members was recovered too.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_log::{Claim, ClaimReason};
-use ringlite_peers::other_cluster::{Stranger, identify};
+use ringlite_log::{Claim, ClaimReason, DataDirectory, Hint, predecessors};
+use ringlite_peers::other_cluster::{Stranger, cluster_at, identify};
 use ringlite_runtime::executor;
 
 use crate::shard::commands::ShardCommand;
@@ -15,6 +16,12 @@ use crate::shard::{Shard, TICK};
 /// The pause between two rounds is a tenth of the node's uptime, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+async fn pause(started: Instant) {
+    let pause = (started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
+    let percent = 50 + RandomState::new().hash_one(()) % 100;
+    executor::sleep(pause * percent as u32 / 100).await;
+}
 
 impl Shard {
     /// Watches the addresses of `--join`. `first_round` gets a message once a round has ended
@@ -37,9 +44,33 @@ impl Shard {
                 // Only the start of the node may be waiting.
                 let _ = first_round.try_send(());
             }
-            let pause = (started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
-            let percent = 50 + RandomState::new().hash_one(()) % 100;
-            executor::sleep(pause * percent as u32 / 100).await;
+            pause(started).await;
+        }
+    }
+
+    /// Watches the members that `ringlite recover` has removed. If it was run on one of them too,
+    /// nothing else would connect the two clusters.
+    pub(crate) async fn watch_former_members(self: Rc<Self>, directory: DataDirectory) {
+        let former: BTreeMap<u64, String> = directory.load_hint(Hint::FormerMembers);
+        // The members of those clusters report this node themselves.
+        let mut known = predecessors::load(directory.root());
+        known.extend(self.peers.identity().cluster.map(|own| own as u64));
+        let (node, started) = (self.peers.identity().node, Instant::now());
+        while !former.is_empty() && !self.halted.is_raised() {
+            let mut warnings = Vec::new();
+            for (incarnation, address) in &former {
+                let cluster = cluster_at(&self.peers, address, *incarnation).await;
+                if cluster.is_some_and(|cluster| !known.contains(&(cluster as u64))) {
+                    warnings.push(format!(
+                        "`ringlite recover` was run on node {node} and on its former member at \
+                         {address}, which made two clusters: save the data of one, and start it \
+                         with an empty data directory and --join. To keep both, stop node {node}, \
+                         and delete the file former-members in its data directory"
+                    ));
+                }
+            }
+            self.shards.set_warnings("former members", warnings);
+            pause(started).await;
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringlite_raft::NodeId;
 use ringlite_replica::{ClusterEvent, Input, Replica};
 
 use crate::shard::TICK;
@@ -71,12 +72,15 @@ impl RecoveredMembers {
         }
         let rejection = self.replica.with(Replica::check_not_superseded).err();
         self.shards.set_superseded(rejection.is_some());
-        let warning = |member: &ringlite_raft::NodeId| {
-            format!(
-                "`ringlite recover` has made node {} a separate cluster: make sure that clients \
-                 use only one of the two, and remove that node from this one",
-                member.0
-            )
+        let warning = |NodeId(id): &NodeId| match self.peers.identity().is_managed {
+            true => format!(
+                "a recovery has made node {id} a separate cluster: add this member to that one, \
+                 or remove node {id} from this one"
+            ),
+            false => format!(
+                "`ringlite recover` has made node {id} a separate cluster: make sure that clients \
+                 use only one of the two, and remove that node from this one"
+            ),
         };
         let warnings = match rejection {
             Some(rejection) => vec![rejection.to_string()],

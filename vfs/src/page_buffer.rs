@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use ringlite_vfs::{Page, PageNumber, Staged, VfsError, spawn_aside};
+use crate::background::spawn_aside;
+use crate::error::VfsError;
+use crate::large::Staged;
+use crate::page::{Page, PageNumber};
 
 /// The maximum number of chunks that wait to be written. A follower applies nothing while there are
 /// any, so they accumulate only during a replay or with a large backlog. The event loop then
@@ -16,7 +19,9 @@ const CHUNKS_QUEUED_MAX: usize = 64;
 type Pages = Vec<(PageNumber, Page)>;
 
 /// Pages that have arrived before their commit.
-pub(super) enum PageBuffer {
+pub struct PageBuffer(State);
+
+enum State {
     /// An error is reported only at the end, because the transaction may still be aborted.
     InMemory(Result<Staged, VfsError>),
     Spilling {
@@ -27,12 +32,38 @@ pub(super) enum PageBuffer {
 }
 
 impl PageBuffer {
-    pub(super) fn of(staged: Staged) -> Self {
-        Self::InMemory(Ok(staged))
+    /// A buffer that begins with these pages.
+    pub fn of(staged: Staged) -> Self {
+        Self(State::InMemory(Ok(staged)))
     }
 
     /// Adds pages.
-    pub(super) fn add(self, pages: Pages) -> Self {
+    #[must_use]
+    pub fn with(self, pages: Pages) -> Self {
+        Self(self.0.add(pages))
+    }
+
+    /// Whether chunks are waiting to be written. False if the writer has failed.
+    pub fn has_queued(&self) -> bool {
+        matches!(&self.0, State::Spilling { queued, writer, .. }
+            if queued.load(Ordering::Relaxed) > 0 && !writer.is_finished())
+    }
+
+    /// Waits for the last chunks, and returns all pages. Fails if one could not be written.
+    pub fn finish(self) -> Result<Staged, VfsError> {
+        match self.0 {
+            State::InMemory(staged) => staged,
+            State::Spilling { chunks, writer, .. } => {
+                drop(chunks);
+                let panicked = |_| Err(no_thread(std::io::Error::other("it panicked")));
+                writer.join().unwrap_or_else(panicked)
+            }
+        }
+    }
+}
+
+impl State {
+    fn add(self, pages: Pages) -> Self {
         match self {
             Self::InMemory(Ok(mut staged)) if staged.has_memory_for(pages.len()) => {
                 Self::InMemory(staged.add(pages).map(|()| staged))
@@ -64,7 +95,7 @@ impl PageBuffer {
             });
             // An error removes the file immediately, because the log may need the space.
             written.map(|()| staged).inspect_err(|error: &VfsError| {
-                error!("{error}: this node stops if the transaction is committed");
+                tracing::error!("{error}: this node stops if the transaction is committed");
             })
         };
         let span = tracing::Span::current();
@@ -75,24 +106,6 @@ impl PageBuffer {
                 writer,
             },
             Err(source) => Self::InMemory(Err(no_thread(source))),
-        }
-    }
-
-    /// Whether chunks are waiting to be written. False if the writer has failed.
-    pub(super) fn has_queued(&self) -> bool {
-        matches!(self, Self::Spilling { queued, writer, .. }
-            if queued.load(Ordering::Relaxed) > 0 && !writer.is_finished())
-    }
-
-    /// Waits for the last chunks, and returns all pages.
-    pub(super) fn finish(self) -> Result<Staged, VfsError> {
-        match self {
-            Self::InMemory(staged) => staged,
-            Self::Spilling { chunks, writer, .. } => {
-                drop(chunks);
-                let panicked = |_| Err(no_thread(std::io::Error::other("it panicked")));
-                writer.join().unwrap_or_else(panicked)
-            }
         }
     }
 }

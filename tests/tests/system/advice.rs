@@ -1,0 +1,177 @@
+//! Provokes the errors and warnings of bad days, and follows their advice.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use ringlite::{Client, Value};
+use ringlite_tests::nodes::{Nodes, wait_until};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+
+/// A cluster with one row.
+fn cluster(directory: &Path, roles: [usize; 3], arguments: &[&str]) -> Nodes {
+    let mut nodes = Nodes::start(PROGRAM, directory, arguments);
+    for _ in 1..roles.iter().sum() {
+        nodes.join();
+    }
+    nodes.wait_for_roles(roles);
+    let mut client = nodes.leader();
+    client.open("app").unwrap();
+    (client.execute("CREATE TABLE t AS SELECT 1 AS a", &[])).unwrap();
+    nodes
+}
+
+fn assert_has_row(nodes: &Nodes) {
+    let rows = wait_until("a read", || {
+        let mut client = nodes.leader();
+        let rows = (client.open("app")).and_then(|()| client.query("SELECT a FROM t", &[]));
+        rows.map_err(|error| error.to_string())
+    });
+    assert_eq!(rows.rows, [[Value::Integer(1)]]);
+}
+
+/// Starts a node, which must stop with these words in its last line.
+fn assert_refuses(nodes: &mut Nodes, number: usize, words: &str) {
+    nodes.restart(number);
+    wait_until("an exit", || match nodes.has_exited(number) {
+        true => Ok(()),
+        false => Err(nodes.words(number)),
+    });
+    nodes.kill(number);
+    let log = nodes.words(number);
+    assert!(log.lines().last().unwrap().contains(words), "{log}");
+}
+
+fn refusal_of_recovery(data: &Path) -> String {
+    let mut recover = Command::new(PROGRAM);
+    let output = recover.args(["recover", "--yes"]).arg(data).output();
+    let output = output.unwrap();
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn wait_for_warning(nodes: &Nodes, number: usize, words: &str, is_expected: bool) {
+    wait_until(words, || {
+        let client = Client::connect_to(&nodes.nodes[number].address);
+        let status = client.and_then(|mut it| it.node_status());
+        let warnings = status
+            .map_err(|error| error.to_string())?
+            .warnings
+            .join("; ");
+        (warnings.contains(words) == is_expected)
+            .then_some(())
+            .ok_or(warnings)
+    });
+}
+
+#[test]
+fn recover_replaces_a_lost_or_outdated_hard_state_and_identity() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let data = nodes.nodes[0].data.clone();
+    let hard_state = data.join("shard-0/hard-state");
+    nodes.stop(0);
+    let older = fs::read(&hard_state).unwrap();
+    nodes.restart(0);
+    for mistake in ["older", "missing", "missing with the identity"] {
+        assert_has_row(&nodes);
+        nodes.stop(0);
+        match mistake {
+            "older" => fs::write(&hard_state, &older).unwrap(),
+            _ => fs::remove_file(&hard_state).unwrap(),
+        }
+        if mistake.ends_with("identity") {
+            fs::remove_file(data.join("identity")).unwrap();
+        }
+        assert_refuses(&mut nodes, 0, "run `ringlite recover");
+        nodes.recover(0);
+        nodes.restart(0);
+    }
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn database_files_without_other_files_are_kept_and_can_be_restored() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let (data, saved) = (nodes.nodes[0].data.clone(), directory.path().join("saved"));
+    fs::rename(data.join("shard-0/databases"), &saved).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    fs::create_dir_all(data.join("shard-0")).unwrap();
+    fs::rename(&saved, data.join("shard-0/databases")).unwrap();
+    assert_refuses(&mut nodes, 0, "run `ringlite recover");
+    assert!(refusal_of_recovery(&data).contains("`ringlite restore`"));
+
+    fs::rename(&data, &saved).unwrap();
+    nodes.restart(0);
+    let mut restore = Command::new(PROGRAM);
+    restore.args(["restore", nodes.leader().address(), "app"]);
+    let restored = restore.arg(saved.join("shard-0/databases/app")).status();
+    assert!(restored.unwrap().success());
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn a_spare_is_not_recovered_and_two_recovered_members_warn() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 1], &["--standbys", "0"]);
+    assert_has_row(&nodes);
+    let members = nodes.members();
+    let spare = members.iter().find(|it| it["role"] == "spare").unwrap();
+    let spare = nodes.at(spare["address"].as_str().unwrap());
+    let other = if spare == 1 { 2 } else { 1 };
+    (0..4).rev().for_each(|number| nodes.kill(number));
+    assert!(refusal_of_recovery(&nodes.nodes[spare].data).contains("has no data"));
+    for number in [0, other] {
+        nodes.recover(number);
+        nodes.restart(number);
+    }
+    for number in [0, other] {
+        wait_for_warning(&nodes, number, "made two clusters", true);
+    }
+    nodes.kill(other);
+    fs::remove_dir_all(&nodes.nodes[other].data).unwrap();
+    nodes.join_as(other);
+    nodes.wait_for_roles([1, 1, 0]);
+    wait_for_warning(&nodes, 0, "made two clusters", false);
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn a_node_that_could_not_bootstrap_can_join_instead() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let number = nodes.add(str::to_owned);
+    let [first, second] = [0, number].map(|at| nodes.nodes[at].address.clone());
+    nodes.set_arguments(&["--id", "2", "--cluster", &format!("1={first},2={second}")]);
+    assert_refuses(&mut nodes, number, "--cluster");
+    nodes.set_arguments(&[]);
+    nodes.join_as(number);
+    nodes.wait_for_roles([1, 1, 0]);
+}
+
+#[test]
+fn a_restore_ends_the_warning_about_corrupt_pages() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let file = nodes.nodes[0].data.join("shard-0/databases/app");
+    let backup = directory.path().join("backup");
+    let mut bytes = fs::read(&file).unwrap();
+    fs::write(&backup, &bytes).unwrap();
+    bytes[5000] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    nodes.restart(0);
+    wait_until("a failed read", || match nodes.leader().digest("app", 0) {
+        Err(error) if error.to_string().contains("is corrupt") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    wait_for_warning(&nodes, 0, "has corrupt pages", true);
+    let mut restore = Command::new(PROGRAM);
+    restore.args(["restore", "--replace", nodes.leader().address(), "app"]);
+    assert!(restore.arg(backup).status().unwrap().success());
+    wait_for_warning(&nodes, 0, "has corrupt pages", false);
+    assert_has_row(&nodes);
+}

@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::creation::page_size_of;
 use crate::disk_wait;
@@ -226,9 +228,18 @@ impl MainFile {
     }
 
     /// Gradually frees the blocks of a removed file. The last ones are freed when it is closed.
-    /// This blocks for a few seconds per GiB.
+    /// This blocks for a few seconds per GiB. A file that still has a name stays as it is.
     pub(crate) fn free(&self) -> io::Result<()> {
-        shrink(&self.file)
+        match self.file.metadata()?.nlink() {
+            0 => shrink(&self.file),
+            _ => Ok(()),
+        }
+    }
+
+    /// Allocates the blocks of `page_count` pages, without changing its size.
+    pub(crate) fn reserve(&self, page_count: u32) -> io::Result<()> {
+        let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());
+        Ok(fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
     }
 
     /// Makes the written pages and the size durable. After one failure it always fails, because the
@@ -345,10 +356,13 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_file_frees_its_blocks() {
+    fn only_a_removed_file_frees_its_blocks() {
         let directory = tempfile::tempdir().unwrap();
         let file = file_of(directory.path(), 1);
         file.file.set_len(3 * FREED_BYTES + 1).unwrap();
+        file.free().unwrap();
+        assert!(file.file.metadata().unwrap().len() > FREED_BYTES);
+        std::fs::remove_file(&file.path).unwrap();
         file.free().unwrap();
         assert_eq!(file.file.metadata().unwrap().len(), 1);
     }

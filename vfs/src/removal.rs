@@ -35,8 +35,7 @@ impl Vfs {
         page_sums::remove(directory, name)
     }
 
-    /// Like [`Vfs::remove`], but the files stay, and can be opened again. Do not
-    /// [free](Database::free) its handles, which would empty the file.
+    /// Like [`Vfs::remove`], but the files stay, and can be opened again.
     pub fn close(&self, name: &str) {
         end(lock(&self.inner.databases).remove(name));
     }

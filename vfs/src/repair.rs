@@ -116,6 +116,13 @@ impl Database {
         self.inner.file.bytes()
     }
 
+    /// Allocates the disk space of `page_count` pages for a repair. This blocks.
+    ///
+    /// Fails if the disk is full, or if its file system cannot do that.
+    pub fn reserve_space(&self, page_count: u32) -> std::io::Result<()> {
+        self.inner.file.reserve(page_count)
+    }
+
     /// Gives a wrong file the size that it has on another replica. It does nothing if a commit has
     /// been applied since the database was opened, because each commit sets the size.
     ///

@@ -88,7 +88,7 @@ pub struct SnapshotHead {
     pub databases: Vec<DatabaseFile>,
     /// The table of writes, as of the base or a later entry.
     pub writes: SavedWrites,
-    /// The size of the databases at the start of the copy; 0 below format level 10.
+    /// The size of the leader's right databases when the copy began; 0 below format level 10.
     pub bytes: u64,
     /// Whether it omits all files, because the member has no space for a second copy. The member
     /// then overwrites its own files, by repairing them.

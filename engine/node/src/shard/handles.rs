@@ -141,6 +141,8 @@ struct Known {
     /// The members' addresses.
     members: Mutex<Arc<[String]>>,
     is_superseded: AtomicBool,
+    /// The shard that overwrites its files. They take turns, since they share the free space.
+    overwriting: Mutex<Option<u32>>,
     functions: Functions,
     statement_totals: Arc<Totals>,
     /// The current warnings of each source.
@@ -187,6 +189,15 @@ impl Shards {
         for warning in new.iter().filter(|warning| !known.contains(warning)) {
             warn!("{warning}");
         }
+    }
+
+    /// Whether a shard may overwrite its files. No other may until [`Shards::end_overwrite`].
+    pub(crate) fn begin_overwrite(&self, shard: u32) -> bool {
+        *lock(&self.0.overwriting).get_or_insert(shard) == shard
+    }
+
+    pub(crate) fn end_overwrite(&self, shard: u32) {
+        lock(&self.0.overwriting).take_if(|number| *number == shard);
     }
 
     /// The status of the continuous backup, if this node has one. Its error may name databases, so

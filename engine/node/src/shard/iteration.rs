@@ -104,7 +104,7 @@ impl Shard {
             self.disk.measure();
             (self.capture_support).update(&self.replica, &self.peers, &self.shards);
             (self.health).update(&self.replica, &self.peers, &self.shards);
-            self.snapshot_receiver.check_shortage();
+            self.snapshot_receiver.tick();
             self.readers.expire_waiting();
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);

@@ -169,7 +169,17 @@ impl UsersDatabase {
 
     /// Reads the users, and publishes them to all shards of the node.
     pub(super) fn publish(&self) {
-        if self.may_be_stale.get() || !self.is_readable() {
+        if self.may_be_stale.get() {
+            return;
+        }
+        if !self.is_readable() {
+            // The other databases stay current, but no change of the users takes effect.
+            let wrong = self.replica.with(Replica::wrong_files);
+            let users = self.shards.users();
+            if users.is_protected() && wrong.iter().any(|it| it.name == USERS_DATABASE) {
+                users.forget();
+                self.announce_change();
+            }
             return;
         }
         match self.read_users() {
@@ -199,6 +209,10 @@ impl UsersDatabase {
 
     fn set(&self, table: Option<Table>) {
         self.shards.users().set(table);
+        self.announce_change();
+    }
+
+    fn announce_change(&self) {
         for shard in self.shards.all().unwrap_or_default() {
             // A stopped shard has no sessions to check.
             drop(shard.commands.send(ShardCommand::PermissionsChanged));

@@ -241,11 +241,6 @@ impl Catalogue {
         self.by_id.iter_mut().map(|(id, state)| (*id, state))
     }
 
-    /// The size of all databases.
-    pub(super) fn bytes(&self) -> u64 {
-        self.by_id.values().map(DatabaseState::bytes).sum()
-    }
-
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.by_name.keys().map(String::as_str)
     }

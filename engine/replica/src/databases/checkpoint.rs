@@ -333,7 +333,7 @@ impl Databases {
         let members = matched.max(context.log_window.start());
         let members = members.max(context.compactable_for_space(inputs.has_settled));
         // While its files are incomplete, only its log has what this node has acknowledged.
-        let is_incomplete = self.catalogue.iter().any(|(_, state)| state.is_incomplete);
+        let is_incomplete = self.catalogue.has_incomplete_file();
         let acknowledged = is_incomplete.then(|| matched.max(context.raft.committed_by_others()));
         let held = [self.snapshots.hold(), acknowledged];
         held.into_iter().flatten().fold(members, LogIndex::min)

@@ -189,6 +189,10 @@ impl Catalogue {
         }
     }
 
+    pub(crate) fn has_incomplete_file(&self) -> bool {
+        self.iter().any(|(_, state)| state.is_incomplete)
+    }
+
     /// Whether a file is known to be wrong, or is incomplete.
     pub(crate) fn has_wrong_file(&self) -> bool {
         self.iter().any(|(_, it)| it.is_wrong() || it.is_incomplete)

@@ -21,7 +21,7 @@ use ringlite_raft::{FormatLevel, InstallError, LogIndex, NodeId, SnapshotResult}
 
 use super::content::FileStatus;
 use super::staged_pages::StagedPages;
-use super::{Catalogue, Databases};
+use super::{Catalogue, DatabaseState, Databases};
 use crate::context::Context;
 use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::writes::WriteTable;
@@ -227,7 +227,7 @@ impl Databases {
                 id: head.id,
                 databases: head.databases.iter().map(|file| file.id).collect(),
                 hold: head.base.index,
-                bytes: self.catalogue.bytes(),
+                bytes: self.catalogue.iter().map(|(_, state)| state.bytes()).sum(),
                 overwrites,
                 catch_up: None,
             };
@@ -258,9 +258,11 @@ impl Databases {
         ) else {
             unreachable!("the log reaches from {base} on");
         };
+        let mut bytes = 0;
         for file in &mut databases {
-            let is_wrong = self.catalogue.get(file.id).is_some_and(|it| it.is_wrong());
-            file.is_incomplete |= overwrites || is_wrong;
+            let right = self.catalogue.get(file.id).filter(|it| !it.is_wrong());
+            bytes += right.map_or(0, DatabaseState::bytes);
+            file.is_incomplete |= overwrites || right.is_none();
         }
         self.snapshots.serial += 1;
         let states_size = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
@@ -273,7 +275,7 @@ impl Databases {
             configuration,
             databases,
             writes: writes.save(base.index),
-            bytes: u64::from(states_size) * self.catalogue.bytes(),
+            bytes: u64::from(states_size) * bytes,
             overwrites,
         }
     }

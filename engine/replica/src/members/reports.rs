@@ -120,6 +120,13 @@ impl Reports {
         own: impl Fn(&Context) -> Option<Impairment>,
     ) {
         let (now, id) = (context.now, context.raft.id());
+        for (member, (report, until)) in &mut self.received {
+            // A member cannot repair its files while it is absent.
+            let files = [Impairment::MissingFile, Impairment::WrongFile].map(Some);
+            if files.contains(&report.impairment) && context.is_silent(*member) {
+                *until = now + LIFETIME_TIMEOUTS * context.election_ticks();
+            }
+        }
         self.received.retain(|_, (_, until)| *until > now);
         self.reached_until.retain(|_, until| *until > now);
         let leader = context.raft.leader().filter(|leader| *leader != id);

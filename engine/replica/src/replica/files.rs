@@ -48,10 +48,16 @@ impl Replica {
     /// and only while no other member reports an impairment, which could hide that it does.
     pub fn may_overwrite(&self, member: NodeId) -> bool {
         let (context, reports) = (&self.context, &self.members.reports);
-        let mut others = context.raft.peers().filter(|peer| peer.id != member);
+        let mut others =
+            (context.raft.peers()).filter(|it| it.id != member && it.role.replicates());
         self.members.following.has_settled(context)
             && others.all(|peer| reports.impairment_of(peer.id).is_none())
             && self.databases.can_supply_overwrite(context)
+    }
+
+    /// Whether a file that a snapshot has omitted is not known to be right yet.
+    pub fn has_incomplete_file(&self) -> bool {
+        self.databases.catalogue.has_incomplete_file()
     }
 
     /// Whether this node's own files can take the place of those that a snapshot omits.

@@ -118,6 +118,13 @@ impl Users {
         self.version.fetch_add(1, Ordering::Release);
     }
 
+    /// Denies all clients until the users are set again, as at the start.
+    pub fn forget(&self) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        state.known = Known::Starting;
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
     /// Counts a denied request.
     pub fn count_denial(&self) {
         self.refusals.fetch_add(1, Ordering::Relaxed);

@@ -227,7 +227,10 @@ fn only_one_member_at_a_time_overwrites_its_files() {
         unreached: Vec::new(),
     };
     node.handle_inputs([receive(3, report.encode())]);
-    assert!(!node.replica().may_overwrite(other));
+    node.wait(200);
+    assert!(!node.replica().may_overwrite(other), "it is absent");
+    wait(&mut node, 200);
+    assert!(node.replica().may_overwrite(other));
 }
 
 /// A snapshot of one empty database, which changes up to `target`.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
 use ringlite_runtime::executor;
+use ringlite_sql::users::USERS_DATABASE;
 use ringlite_vfs::Database;
 
 use super::{Repairs, failed, incomplete};
@@ -19,10 +20,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl Repairs {
-    /// The databases with a wrong file that a repair could be verified for.
+    /// The databases with a wrong file that a repair could be verified for. That of the users is
+    /// first, since the node serves no client without it.
     pub(super) fn repairable(&self) -> Vec<DatabaseId> {
-        let files = self.replica.with(Replica::wrong_files).into_iter();
+        let mut files = self.replica.with(Replica::wrong_files);
+        files.sort_by_key(|file| file.name != USERS_DATABASE);
         files
+            .into_iter()
             .filter_map(|it| it.has_digest.then_some(it.id))
             .collect()
     }
@@ -33,8 +37,13 @@ impl Repairs {
         while let ids @ [_, ..] = &self.repairable()[..]
             && !self.halt.is_raised()
         {
+            let mut opened = Vec::new();
             for id in ids {
-                match self.repair_wrong_file(*id).await {
+                opened.push(self.prepare_wrong_file(*id).await);
+            }
+            for (id, database) in ids.iter().zip(opened) {
+                let repaired = async { self.repair_wrong_file(*id, database?).await };
+                match repaired.await {
                     Ok(()) => self.replica.push(Input::Repaired { database: *id }),
                     Err(error) if pause < PAUSE_MAX => debug!("cannot repair a file yet: {error}"),
                     Err(error) => warn!("cannot repair a database file yet, retrying: {error}"),
@@ -46,10 +55,20 @@ impl Repairs {
         self.repairs_wrong_files.set(false);
     }
 
-    async fn repair_wrong_file(&self, id: DatabaseId) -> Result<()> {
-        // The file stays untouched unless another member can supply it.
-        self.right_checksums(id, 1).await?;
+    /// Opens a file if another member can supply it, and reserves its space. Otherwise the log
+    /// could take that, and might not be compacted before the repair has ended.
+    async fn prepare_wrong_file(&self, id: DatabaseId) -> Result<Database> {
+        let (_, right) = self.right_checksums(id, u32::MAX).await?;
         let database = self.open_wrong_file(id)?;
+        let file = database.clone();
+        // The repair of another file may still free space.
+        if let Err(error) = executor::unblock(move || file.reserve_space(right.page_count)).await {
+            debug!("cannot reserve the space of {}: {error}", database.name());
+        }
+        Ok(database)
+    }
+
+    async fn repair_wrong_file(&self, id: DatabaseId, database: Database) -> Result<()> {
         let (mut next, mut replaced) = (Some(1), 0);
         while let Some(first) = next {
             let (source, right) = self.right_checksums(id, first).await?;

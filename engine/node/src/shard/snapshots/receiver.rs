@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, LogIndex};
-use ringlite_replica::{DatabaseId, Input, ShardPlace, SnapshotHead, SnapshotOutcome};
+use ringlite_replica::{DatabaseId, Input, Replica, ShardPlace, SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::bytes_in;
@@ -161,22 +161,26 @@ impl SnapshotReceiver {
         disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
     }
 
-    /// Whether a snapshot is known not to fit. If so, the space of a partial one is freed, since
-    /// the log may need it.
-    async fn lacks_space_for(&self, head: &SnapshotHead) -> Result<bool> {
-        let reused = match head.overwrites {
-            true => self.area().databases(),
-            false => self.area().directory(),
-        };
-        let reused_bytes = executor::unblock(move || bytes_in(&reused)).await;
+    /// The response to an offer that is known not to fit. The space of a partial snapshot is then
+    /// freed, since the log may need it.
+    async fn refusal_for_space(&self, head: &SnapshotHead) -> Result<Option<Frame>> {
+        let directories = [self.area().directory(), self.area().databases()];
+        let measure = move || directories.map(|directory| bytes_in(&directory));
+        let [staged_bytes, own_bytes] = executor::unblock(measure).await;
         let (free_bytes, databases) = (self.free_bytes(), databases_of(head));
+        let fits = |reused_bytes| head.bytes <= free_bytes.saturating_add(reused_bytes);
+        let can_overwrite =
+            || head.bytes > 0 && fits(own_bytes) && self.shards.begin_overwrite(self.place.number);
         let lasts = |it: &Shortage| it.lasts(&databases, free_bytes, Instant::now());
-        let has_failed = !head.overwrites && self.shortage.borrow().as_ref().is_some_and(lasts);
-        if !has_failed && head.bytes <= free_bytes.saturating_add(reused_bytes) {
-            return Ok(false);
-        }
+        let has_failed = self.shortage.borrow().as_ref().is_some_and(lasts);
+        let refusal = match head.overwrites {
+            true if can_overwrite() => return Ok(None),
+            false if fits(staged_bytes) && !has_failed => return Ok(None),
+            false if can_overwrite() => Frame::NoSpace,
+            _ => refused("the member's disk has no space for a snapshot"),
+        };
         self.note_lack_of_space(head.base.index);
-        clear(self.area().clone()).await.map(|()| true)
+        clear(self.area().clone()).await.map(|()| Some(refusal))
     }
 
     fn note_lack_of_space(&self, base: LogIndex) {
@@ -194,8 +198,18 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// On each tick: reports a lack of space, until the member has caught up by whichever means.
-    pub(in crate::shard) fn check_shortage(&self) {
+    /// Called with each tick.
+    pub(in crate::shard) fn tick(&self) {
+        if self.replica.with(Replica::has_incomplete_file) {
+            self.shards.begin_overwrite(self.place.number);
+        } else if !self.staging.is_locked.get() {
+            self.shards.end_overwrite(self.place.number);
+        }
+        self.report_lack_of_space();
+    }
+
+    /// The warning stays until the member has caught up, by whichever means.
+    fn report_lack_of_space(&self) {
         let Some((base, since)) = self.lacks_space.get() else {
             return;
         };
@@ -209,8 +223,8 @@ impl SnapshotReceiver {
         let warning = self.lacks_space.get().map(|_| {
             format!(
                 "{prefix}node {node} cannot catch up, because its disk has no space for a \
-                 snapshot: free as much space as the databases take, or start it with an empty \
-                 data directory and --join"
+                 snapshot: free as much space as the databases take. If the cluster accepts \
+                 writes, you can instead start it with an empty data directory and --join"
             )
         });
         let source = format!("{prefix}snapshot");
@@ -244,6 +258,11 @@ impl SnapshotReceiver {
             executor::spawn(discard_abandoned(staging, number, STAGING_RETENTION)).detach();
         }
     }
+}
+
+fn refused(reason: &str) -> Frame {
+    let reason = reason.to_owned();
+    Frame::Refused { reason }
 }
 
 fn is_disk_full(error: &Error) -> bool {
@@ -281,19 +300,13 @@ async fn receive_all(
     if !(receiver.replica).with(|replica| replica.wants_snapshot(&head)) {
         return clear(receiver.area().clone()).await.map(|()| Frame::Done);
     }
-    let refused = |reason: &str| Frame::Refused {
-        reason: reason.to_owned(),
-    };
     if !(receiver.replica).with(|replica| replica.has_omitted_files(&head)) {
         return Ok(refused(
             "this node has a wrong file, and the member's copy of it is not current",
         ));
     }
-    if receiver.lacks_space_for(&head).await? {
-        return Ok(match head.bytes > 0 && !head.overwrites {
-            true => Frame::NoSpace,
-            false => refused("the member's disk has no space for a snapshot"),
-        });
+    if let Some(refusal) = receiver.refusal_for_space(&head).await? {
+        return Ok(refusal);
     }
     let (base, databases) = (head.base.index, databases_of(&head));
     let free_before = receiver.free_bytes();

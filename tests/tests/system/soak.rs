@@ -6,9 +6,10 @@ use std::time::Duration;
 use ringlite_tests::soak::{self, plan::Plan};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
-/// Two shards, an embedded node and an encrypted backup, with a kill, a network failure, a clock
-/// jump, a lost object and a failing receiver. A new fault changes the plan: see `soak --plan`.
-const SEED: u64 = 3;
+/// Two shards, an embedded node and an encrypted backup, with a kill, a partition, a wrong file, a
+/// clock jump, a lost object and a failing receiver. A new fault changes the plan: see
+/// `soak --plan`.
+const SEED: u64 = 76_042;
 
 #[test]
 fn a_short_mix_of_faults_has_no_finding() {

@@ -199,7 +199,7 @@ impl SqlSession {
         commits: u64,
         begun: Instant,
     ) -> Result<(), Stop> {
-        let error = self.connection.explain(error);
+        let mut error = self.connection.explain(error);
         // An interrupt can hide the result of a statement that has committed.
         let has_committed = commits != self.connection.watch().commit_count();
         let stays_open = batch.keeps_transaction && self.in_transaction();
@@ -208,6 +208,11 @@ impl SqlSession {
         }
         self.abort()?;
         self.was_outside = true;
+        if let Error::Sqlite { message, .. } = &mut error
+            && batch.progress.from > 0
+        {
+            message.push_str("; earlier statements of this SQL text may have committed");
+        }
         let answer = (StatementResult::Failed(error), time_since(begun));
         batch.progress.answers.push(answer);
         Ok(())
@@ -327,9 +332,7 @@ impl SqlSession {
             // several databases must be captured on the event loop, and needs its record for that.
             if statement_starts(&all.sql[ready.end..]).next().is_some() {
                 self.recording.record_batch(&self.connection, batch);
-                if self.connection.watch().must_stop() {
-                    return Err(Error::interrupted().into());
-                }
+                self.continue_script()?;
             }
         }
         batch.progress.answer_bytes += answer_bytes;

@@ -88,9 +88,9 @@ impl SqlSession {
                     if has_more {
                         self.recording
                             .record_script(&self.connection, from, parameters_used);
-                    }
-                    if has_more && self.connection.watch().must_stop() {
-                        break Err(Stop::Failed(Error::interrupted()));
+                        if let Err(error) = self.continue_script() {
+                            break Err(Stop::Failed(error));
+                        }
                     }
                 };
                 self.executed(ran, || Source::Text {
@@ -101,6 +101,18 @@ impl SqlSession {
                 })
             }
         }
+    }
+
+    /// Called between two statements of a script. A stop rolls back the open transaction, as it
+    /// does within a write, so the outcome does not depend on its moment.
+    pub(super) fn continue_script(&mut self) -> Result<(), Error> {
+        if self.connection.watch().must_stop() {
+            self.abort()?;
+            return Err(Error::interrupted());
+        }
+        // A permission that was revoked during one statement does not apply to the next.
+        (self.permissions).refresh(&self.connection, self.access.as_ref());
+        Ok(())
     }
 
     fn executed(&self, ran: Result<(), Stop>, rest: impl FnOnce() -> Source) -> Outcome {

@@ -172,6 +172,23 @@ fn an_interrupt_that_comes_after_the_commit_does_not_deny_it() {
 }
 
 #[test]
+fn a_script_that_is_stopped_between_statements_leaves_no_transaction_open() {
+    let (mut node, _) = TestNode::leading(|_| ());
+    node.move_early();
+    let session = node.open(2);
+    let script = node.execute(session, &format!("BEGIN; {INSERT}; COMMIT"));
+    node.handle_inputs([Input::Interrupted { session }]);
+    node.finish_workers();
+    node.commit_all();
+    node.confirm();
+    assert!(node.reply(script).is_err());
+    node.execute(session, INSERT);
+    node.finish_workers();
+    node.commit_all();
+    assert_eq!(node.rows(), 1);
+}
+
+#[test]
 fn a_write_that_returns_too_much_reports_that_it_has_written() {
     for begins in [false, true] {
         let (mut node, session) = TestNode::leading(|_| ());

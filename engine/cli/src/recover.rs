@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use ringlite_log::StorageError;
 use ringlite_log::forced_recovery::ForcedRecovery;
+use ringlite_sql::users::USERS_DATABASE;
 
 use super::tell;
 
@@ -145,6 +146,8 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         lines.push(format!(
             "LOST: everything after that. It may have acknowledged entries up to {owed}."
         ));
+    } else if forced.votes_lost() {
+        lines.push("LOST: any entries after that, of which no record is left.".to_owned());
     }
     for database in forced.torn_databases() {
         lines.push(format!(
@@ -167,13 +170,18 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
         }
         false => {
             "is missing, perhaps because its drop is lost with the log. If the file was removed by \
-             mistake, put it back and run this command again"
+             mistake, put it back before you confirm. Afterwards, never copy it into the \
+             directory, but load it with `ringlite restore`"
         }
     };
     let path = path.display();
+    let consequence = match database == USERS_DATABASE {
+        true => " It holds the users: until one is added, every client has full access.",
+        false => "",
+    };
     format!(
         "LOST: database {database:?} will be dropped. Its file {path} {cause}. To load it from a \
-         continuous backup, choose a time before this recovery with --at."
+         continuous backup, choose a time before this recovery with --at.{consequence}"
     )
 }
 

@@ -77,11 +77,7 @@ impl DataDirectory {
             reserved.release_ballast_if_full();
         }
         probe_writes(root)?;
-        // A node that could not bootstrap has no state, and may join instead.
-        let stored = Identity::load(root)?.filter(|stored| {
-            stored.joins || stored.cluster.is_some() || owner.is_managed || !owner.joins()
-        });
-        let mut identity = match stored {
+        let mut identity = match Identity::load(root)? {
             Some(identity) if identity.is_half_forced => {
                 return Err(StorageError::HalfForced {
                     path: root.to_owned(),
@@ -169,6 +165,14 @@ impl DataDirectory {
         identity.save(&self.root)?;
         self.identity = identity;
         Ok(())
+    }
+
+    /// Removes the identity of a node that can never form its cluster, so that the next start may
+    /// join one instead.
+    pub fn remove_unformed_identity(&self) -> Result<(), StorageError> {
+        assert!(self.identity.cluster.is_none(), "the node may have voted");
+        let path = self.root.join(identity::FILE);
+        std::fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))
     }
 
     /// Sets the digest of the extensions that the running node loads.

@@ -28,6 +28,7 @@ use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
 use super::{Hint, StorageError, directory, predecessors, segment};
 use ringlite_runtime::database_mark;
+use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
 /// The planned recovery of one shard. Nothing is changed before [`ForcedRecovery::apply_all`],
 /// and the directory stays locked until then.
@@ -78,9 +79,19 @@ impl ForcedRecovery {
             path: root.join("identity"),
             what: "its cluster has never formed, so it holds no data".to_owned(),
         })?;
-        (0..identity.shards)
-            .map(|number| Self::plan_shard(root, &identity, number, Arc::clone(&lock)))
-            .collect()
+        let plan = |number| Self::plan_shard(root, &identity, number, Arc::clone(&lock));
+        let plans: Vec<_> = (0..identity.shards).map(plan).collect::<Result<_, _>>()?;
+        if identity.is_reconstructed && !plans.iter().all(Self::owns_its_databases) {
+            let path = shard_directory::path_in(root, identity.shards).join("manifest");
+            return Err(StorageError::ManifestLost { path });
+        }
+        Ok(plans)
+    }
+
+    /// False shows that the directory once had more shards.
+    fn owns_its_databases(&self) -> bool {
+        let mut databases = self.recovered.manifest.databases.iter();
+        databases.all(|database| self.place().owns(&database.name))
     }
 
     /// Reconstructs a lost identity from the other files. Its remaining fields do not matter to a
@@ -115,7 +126,10 @@ impl ForcedRecovery {
         let owner = identity.owner_of_files(number);
         let directory = ShardDirectory::new(root, owner);
         let newest = hard_state::copies(&directory.path()).into_iter().flatten();
-        let newest = newest.max_by_key(|copy| copy.sequence);
+        let is_own = |it: &HardStateRecord| {
+            (it.cluster, it.incarnation) == (owner.cluster, owner.incarnation)
+        };
+        let newest = newest.filter(is_own).max_by_key(|copy| copy.sequence);
         let hard_state = newest.unwrap_or(HardStateRecord {
             cluster: owner.cluster,
             incarnation: owner.incarnation,
@@ -305,6 +319,7 @@ impl ForcedRecovery {
         identity.is_half_forced = true;
         identity.save(&root)?;
         for (shard, kept) in shards.into_iter().zip(kept) {
+            shard.keep_unlisted_files(&kept)?;
             let configuration = shard.sole_member();
             done(shard.place(), &shard.apply(&configuration, kept)?);
         }
@@ -512,6 +527,29 @@ impl ForcedRecovery {
             Ok(()) => Ok(path),
             Err(source) => Err(StorageError::io("make", &path, source)),
         }
+    }
+
+    /// Moves the database files that the manifest does not list. If their creation is lost with the
+    /// log, a new database of the same name would overwrite them. Otherwise the log recreates them.
+    fn keep_unlisted_files(&self, kept: &Path) -> Result<(), StorageError> {
+        let is_listed = |name: &str| {
+            let mut databases = self.recovered.manifest.databases.iter();
+            let suffix_of = |it: &DatabaseFile| name.strip_prefix(it.name.as_str());
+            databases.any(|it| suffix_of(it).is_some_and(|it| DATABASE_FILE_SUFFIXES.contains(&it)))
+        };
+        let (from, to) = (self.directory.databases(), kept.join("databases"));
+        let keep = || {
+            for file in from.read_dir().into_iter().flatten() {
+                let name = file?.file_name();
+                if !is_listed(&name.to_string_lossy()) {
+                    directory::private().recursive(true).create(&to)?;
+                    std::fs::rename(from.join(&name), to.join(&name))?;
+                    File::open(&to)?.sync_all()?;
+                }
+            }
+            File::open(kept)?.sync_all()
+        };
+        keep().map_err(|source| StorageError::io("keep a copy in", &to, source))
     }
 
     /// Copies every file that the recovery changes or invalidates.

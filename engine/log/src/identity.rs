@@ -17,7 +17,7 @@ use super::lineage::Lineage;
 use super::pending_recovery::PendingRecovery;
 use super::{StorageError, shard_directory};
 
-const FILE: &str = "identity";
+pub(super) const FILE: &str = "identity";
 const FORMAT: u32 = 1;
 
 /// A cluster member and its address.
@@ -342,8 +342,7 @@ impl Identity {
         member.map_or(0, |member| member.incarnation)
     }
 
-    /// Reads the identity. Returns `None` if the directory has neither an identity nor a hard
-    /// state.
+    /// Reads the identity. Returns `None` if the directory has none, and has never been used.
     pub(super) fn load(data: &Path) -> Result<Option<Self>, StorageError> {
         let path = data.join(FILE);
         let lost = |what| StorageError::IdentityLost {

@@ -234,8 +234,9 @@ pub enum StorageError {
     /// The log ends before an entry that the manifest records as durable.
     #[error(
         "the log in {} ends at {last}, but the file of database {database:?} may hold commits up \
-         to {target}: the end of the log is lost, and no other node has it; restore a backup, or \
-         continue without it by running `ringlite recover {}`",
+         to {target}: the end of the log is lost, and no other voter has it. If there is a \
+         standby, recover that instead. Otherwise restore a backup, or continue without it by \
+         running `ringlite recover {}`",
         path.display(), data.display()
     )]
     LogShort {
@@ -252,8 +253,9 @@ pub enum StorageError {
     },
     /// A durable part of the log is corrupt, and there is no other member to repair it from.
     #[error(
-        "the log is corrupt in {} at offset {}: {fault}; no other node has it: restore a backup, \
-         or continue with the intact entries, up to {last}, by running `ringlite recover {}`",
+        "the log is corrupt in {} at offset {}: {fault}; no other voter has it. If there is a \
+         standby, recover that instead. Otherwise restore a backup, or continue with the intact \
+         entries, up to {last}, by running `ringlite recover {}`",
         path.display(), fault.offset, data.display()
     )]
     LogCorrupt {

@@ -143,7 +143,7 @@ impl ShardDirectory {
             found: name((cluster, incarnation)),
             wanted: format!(
                 "{}: put this node's own file back, or start it with an empty data directory and \
-                 --join",
+                 --join. On a single node, run `ringlite recover`",
                 name(wanted)
             ),
         })

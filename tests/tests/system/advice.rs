@@ -74,11 +74,16 @@ fn recover_replaces_a_lost_or_outdated_hard_state_and_identity() {
     nodes.stop(0);
     let older = fs::read(&hard_state).unwrap();
     nodes.restart(0);
-    for mistake in ["older", "missing", "missing with the identity"] {
+    let other = tempfile::tempdir_in(directory.path()).unwrap();
+    let mut foreign = cluster(other.path(), [1, 0, 0], &[]);
+    foreign.stop(0);
+    let foreign = fs::read(foreign.nodes[0].data.join("shard-0/hard-state")).unwrap();
+    for mistake in ["older", "foreign", "missing", "missing with the identity"] {
         assert_has_row(&nodes);
         nodes.stop(0);
         match mistake {
             "older" => fs::write(&hard_state, &older).unwrap(),
+            "foreign" => fs::write(&hard_state, &foreign).unwrap(),
             _ => fs::remove_file(&hard_state).unwrap(),
         }
         if mistake.ends_with("identity") {
@@ -114,6 +119,35 @@ fn database_files_without_other_files_are_kept_and_can_be_restored() {
 }
 
 #[test]
+fn recover_keeps_a_file_whose_creation_is_lost() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let data = nodes.nodes[0].data.clone();
+    fs::write(data.join("shard-0/databases/younger"), "its pages").unwrap();
+    fs::remove_file(data.join("shard-0/hard-state")).unwrap();
+    nodes.recover(0);
+    let kept = fs::read(data.join("before-recover-1/databases/younger"));
+    assert_eq!(kept.unwrap(), b"its pages");
+}
+
+#[test]
+fn recover_does_not_guess_too_few_shards() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &["--shards", "3"]);
+    for number in 0..8 {
+        let mut client = nodes.leader();
+        client.open(&format!("app{number}")).unwrap();
+        client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    }
+    nodes.stop(0);
+    let data = &nodes.nodes[0].data;
+    fs::remove_file(data.join("identity")).unwrap();
+    fs::remove_dir_all(data.join("shard-2")).unwrap();
+    assert!(refusal_of_recovery(data).contains("shard-2/manifest"));
+}
+
+#[test]
 fn a_spare_is_not_recovered_and_two_recovered_members_warn() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [3, 0, 1], &["--standbys", "0"]);
@@ -140,16 +174,25 @@ fn a_spare_is_not_recovered_and_two_recovered_members_warn() {
 }
 
 #[test]
-fn a_node_that_could_not_bootstrap_can_join_instead() {
+fn an_initial_member_that_has_lost_its_directory_is_removed_and_joins_again() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
-    let number = nodes.add(str::to_owned);
-    let [first, second] = [0, number].map(|at| nodes.nodes[at].address.clone());
-    nodes.set_arguments(&["--id", "2", "--cluster", &format!("1={first},2={second}")]);
-    assert_refuses(&mut nodes, number, "--cluster");
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let members = [1, 2, 3].map(|id| {
+        let number = nodes.add(str::to_owned);
+        format!("{id}={}", nodes.nodes[number].address)
+    });
+    for (number, id) in ["1", "2", "3"].into_iter().enumerate() {
+        nodes.set_arguments(&["--id", id, "--cluster", &members.join(",")]);
+        nodes.restart(number);
+    }
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes.kill(2);
+    fs::remove_dir_all(&nodes.nodes[2].data).unwrap();
+    assert_refuses(&mut nodes, 2, "`ringlite cluster remove`");
+    nodes.cluster(&["remove", "3"]).succeeded();
     nodes.set_arguments(&[]);
-    nodes.join_as(number);
-    nodes.wait_for_roles([1, 1, 0]);
+    nodes.join_as(2);
+    nodes.wait_for_roles([3, 0, 0]);
 }
 
 #[test]

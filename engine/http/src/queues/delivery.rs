@@ -174,8 +174,13 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
     let request = Forwardable { parts, body };
     loop {
-        // The write was acknowledged, so a change of its user's password must not lose it.
-        context.account = http.node.shards.users().account(&write.principal);
+        // The write was acknowledged, so a change of its user's password must not lose it. Nor
+        // must a repair of the users' file.
+        let users = http.node.shards.users();
+        while users.is_starting() {
+            executor::sleep(RETRY_AFTER).await;
+        }
+        context.account = users.account(&write.principal);
         let response = queries::execute(http, &context, BatchUse::Execute, &request).await;
         match interpret(response, is_transaction).await {
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,

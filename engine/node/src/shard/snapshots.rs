@@ -15,7 +15,7 @@ mod tests;
 mod window;
 
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 pub use arrival::{Arrival, Progress};
@@ -38,11 +38,11 @@ pub(crate) struct Sent {
     pub(crate) of: u64,
 }
 
-/// The total size of the files in a directory.
+/// The total size of the files in a directory, including the space that is reserved for them.
 fn bytes_in(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
-    bytes.sum()
+    let files = files.filter_map(|file| file.metadata().ok());
+    files.map(|file| file.len().max(file.blocks() * 512)).sum()
 }
 
 /// Reads `bytes` at `offset`, or fewer at the end of the file.

@@ -3,7 +3,7 @@
 use ringlite_client::ClientError;
 use ringlite_log::DataDirectory;
 use ringlite_peers::discovery::Discovery;
-use ringlite_peers::formation;
+use ringlite_peers::formation::{self, FormationError};
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::seeds::Seeds;
 
@@ -30,9 +30,13 @@ pub(super) async fn form(
         reason: error.to_string(),
     };
     let formed = match (seeds, &gateway.managed) {
-        _ if !directory.identity().joins => formation::form(&gateway.identity, transport)
-            .await
-            .map_err(|error| settings(error.to_string()))?,
+        _ if !directory.identity().joins => {
+            let formed = formation::form(&gateway.identity, transport).await;
+            if matches!(formed, Err(FormationError::DirectoryLost { .. })) {
+                directory.remove_unformed_identity()?;
+            }
+            formed.map_err(|error| settings(error.to_string()))?
+        }
         (_, Some(node)) => (node.invitations.join(directory, introduction, transport)).await,
         (Seeds::Named(seeds), None) => {
             let joined = joining::join(directory.identity(), introduction, seeds, transport);

@@ -89,6 +89,13 @@ pub(super) fn check_is_healthy(world: &World<'_>) {
     world.expect("healthy again", || {
         let overview = world.access.overview(0)?;
         let summary = summary(&overview);
+        // A standby may have replaced the preferred leader. The warning then advises this.
+        if let Some((_, advice)) = summary.split_once("`ringlite cluster assign ADDR ")
+            && let Some((node, _)) = advice.split_once(" voter`")
+        {
+            let addresses = world.access.addresses.join(",");
+            world.administer(&["cluster", "assign", &addresses, node, "voter"]);
+        }
         let is_healthy = match overview["status"]["warnings"].as_array().map(Vec::as_slice) {
             None => summary.starts_with("healthy"),
             Some([only]) => is_unavoidable_loss(world, only) && !summary.contains("unreachable"),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _converters, _native
 from ._adapters import for_adapters, overridden_types
-from ._errors import DatabaseError, ProgrammingError
+from ._errors import DatabaseError, ProgrammingError, RetryableError, exception_for
 from ._inlining import inline_excess
 from ._sql_text import is_blank
 from ._types import TYPE_CODES, Parameters
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 AnyCursor = TypeVar("AnyCursor", bound="Cursor")
 RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
+OUTCOME_UNKNOWN = 10500
 Column = tuple[str, str | None, None, None, None, None, None]
 
 _statement = functools.lru_cache(maxsize=128)(_native.Statement)
@@ -204,11 +205,21 @@ class Cursor:
         with turn:
             self._forget()
             self._connection._session.check_losses(losses)
+            commits = not self._connection.autocommit and self._connection.in_transaction
             if not self._connection.autocommit:
                 self._connection.commit()
             if self._connection._trace:
                 self._connection._trace.report(script)
-            self._connection._idle_session().execute_script(script)
+            try:
+                self._connection._idle_session().execute_script(script)
+            except RetryableError as error:
+                if not commits:
+                    raise
+                message = (
+                    "the transaction before the script was committed, so check the data before "
+                    f"you run it again; the script failed: {error}"
+                )
+                raise exception_for("OutcomeUnknown", OUTCOME_UNKNOWN, message) from error
         return self
 
     def fetchone(self) -> Any:

@@ -124,6 +124,12 @@ def test_a_script_that_has_committed_is_not_called_retryable(tmp_path: Path) -> 
             node.connect("b").executescript("SELECT 1; DELETE FROM t")
         with pytest.raises(ringlite.OutcomeUnknownError, match="part of the script"):
             db.executescript("CREATE TABLE u (id); ATTACH b AS b; DELETE FROM b.t")
+        db, rival = node.connect("a"), node.connect("a")
+        db.execute("INSERT INTO u VALUES (1)")
+        # The trace comes between the commit and the script.
+        db.set_trace_callback(lambda sql: rival.begin() if sql == "DELETE FROM u" else None)
+        with pytest.raises(ringlite.OutcomeUnknownError, match="before the script"):
+            db.executescript("DELETE FROM u")
 
 
 def test_a_node_joins(tmp_path: Path) -> None:

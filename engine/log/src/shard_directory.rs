@@ -93,7 +93,8 @@ impl ShardDirectory {
         let Some(hard_state) = hard_state::load(&self.path())? else {
             return Err(StorageError::HardStateLost { path });
         };
-        self.check_owner(&path, hard_state.cluster, hard_state.incarnation)?;
+        let remedy = "On a single node, run `ringlite recover`";
+        self.check_owner(&path, (hard_state.cluster, hard_state.incarnation), remedy)?;
         let mut recovered = self.read(hard_state)?;
         let configuration = recovered.configuration()?;
         let is_alone = match configuration.voter_count() {
@@ -121,18 +122,19 @@ impl ShardDirectory {
     pub(super) fn manifest(&self) -> Result<(Stamp, Manifest), StorageError> {
         let (stamp, manifest) = manifest::load(&self.path())?;
         let path = self.path().join("manifest");
-        self.check_owner(&path, stamp.cluster, stamp.incarnation)?;
+        let remedy = "If no other member has the data, restore a backup in a new directory";
+        self.check_owner(&path, (stamp.cluster, stamp.incarnation), remedy)?;
         Ok((stamp, manifest))
     }
 
     fn check_owner(
         &self,
         path: &Path,
-        cluster: u128,
-        incarnation: u64,
+        found: (u128, u64),
+        last_remedy: &str,
     ) -> Result<(), StorageError> {
         let wanted = (self.owner.cluster, self.owner.incarnation);
-        if (cluster, incarnation) == wanted {
+        if found == wanted {
             return Ok(());
         }
         let name = |(cluster, incarnation): (u128, u64)| {
@@ -140,10 +142,10 @@ impl ShardDirectory {
         };
         Err(StorageError::OtherNode {
             path: path.to_owned(),
-            found: name((cluster, incarnation)),
+            found: name(found),
             wanted: format!(
                 "{}: put this node's own file back, or start it with an empty data directory and \
-                 --join. On a single node, run `ringlite recover`",
+                 --join. {last_remedy}",
                 name(wanted)
             ),
         })

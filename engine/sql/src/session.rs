@@ -268,11 +268,8 @@ impl SqlSession {
 
     /// Ends the running query, and rolls back the open transaction.
     fn abort(&mut self) -> Result<Reply, Error> {
-        // Outside a transaction, the end of a write between two rows would commit it.
-        self.connection.joint().forbid_commits(true);
         // The rollback must follow even if ending the query fails.
         let _ = self.end_query();
-        self.connection.joint().forbid_commits(false);
         self.connection.roll_back().map(|()| Reply::Done)
     }
 

@@ -130,7 +130,7 @@ fn a_damaged_page_is_told_and_no_wrong_answer_is_given() {
     assert_eq!(count as u64, pages, "the other database has gone on");
     let words = node.words();
     assert_eq!(words.matches("has failed: page").count(), 1, "{words}");
-    assert!(words.contains("no other voter has it"), "{words}");
+    assert!(words.contains("no other node has it"), "{words}");
     assert_eq!(node.stop().code, Some(0));
 }
 

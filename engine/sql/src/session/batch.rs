@@ -210,6 +210,7 @@ impl SqlSession {
         self.was_outside = true;
         if let Error::Sqlite { message, .. } = &mut error
             && batch.progress.from > 0
+            && !batch.is_transaction
         {
             message.push_str("; earlier statements of this SQL text may have committed");
         }

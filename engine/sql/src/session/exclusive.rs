@@ -112,9 +112,9 @@ impl SqlSession {
             }
             self.execute_one(ready, &[])
                 .map_err(|stop| self.explain_stop(stop))?;
-            let has_more = statement_starts(&sql[from..]).next().is_some();
-            if has_more && self.connection.watch().must_stop() {
-                return Err(self.connection.explain(Error::interrupted()).into());
+            if statement_starts(&sql[from..]).next().is_some() {
+                self.continue_script()
+                    .map_err(|error| self.connection.explain(error))?;
             }
         }
         Ok(())

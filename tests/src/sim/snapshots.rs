@@ -277,7 +277,7 @@ impl Cluster {
             let reason = "it lacks an omitted file".into();
             return self.put(&mut connection.to_leader, &Frame::Refused { reason });
         }
-        if head.bytes > 0 && !head.overwrites && self.lacks_space_for_snapshot(to) {
+        if head.bytes > 0 && !head.overwrites && self.lacks_space_for_snapshot(from, to) {
             return self.put(&mut connection.to_leader, &Frame::NoSpace);
         }
         self.tally

@@ -25,6 +25,10 @@ struct SavedCopy {
 pub(super) struct Mistakes {
     /// The only node whose files are touched.
     pub(super) victim: Option<usize>,
+    /// Whether the seed allows a node with wrong files.
+    has_repairs: bool,
+    /// The only node that overwrites its files. It is the victim, if there is one.
+    overwriter: Option<usize>,
     copies: Vec<SavedCopy>,
     /// The databases whose files a node has removed itself before a crash.
     dropped: BTreeSet<(usize, DatabaseId)>,
@@ -37,8 +41,11 @@ impl Mistakes {
         let can_repair = settings.mode == Mode::Recoverable && settings.size >= 3;
         let is_free = !settings.churns && settings.scheme.is_none();
         let has_victim = can_repair && is_free && random.per_mille(500);
+        let victim = has_victim.then(|| random.below(settings.size as u64) as usize);
         Self {
-            victim: has_victim.then(|| random.below(settings.size as u64) as usize),
+            victim,
+            has_repairs: can_repair && is_free,
+            overwriter: victim,
             copies: Vec::new(),
             dropped: BTreeSet::new(),
             random,
@@ -47,9 +54,15 @@ impl Mistakes {
 }
 
 impl Cluster {
-    /// Whether a node has no space for a second copy of its databases at the moment.
-    pub(super) fn lacks_space_for_snapshot(&mut self, at: usize) -> bool {
-        self.is_stormy && self.mistakes.victim == Some(at) && self.mistakes.random.per_mille(900)
+    /// Whether a node has no space for a second copy of its databases at the moment. Leaders rarely
+    /// last long enough to allow an overwrite, so each such chance is taken.
+    pub(super) fn lacks_space_for_snapshot(&mut self, leader: usize, at: usize) -> bool {
+        let member = self.nodes[at].id;
+        let may_overwrite = self.nodes[leader].running().replica().may_overwrite(member);
+        let mistakes = &mut self.mistakes;
+        mistakes.has_repairs
+            && (may_overwrite || self.is_stormy && mistakes.random.per_mille(500))
+            && *mistakes.overwriter.get_or_insert(at) == at
     }
 
     /// In each unit of time of a storm.
@@ -103,7 +116,7 @@ impl Cluster {
                 || replica.wrong_files().is_empty(),
             "node {at} serves as the leader with a wrong file"
         );
-        if self.mistakes.victim == Some(at) || self.oracle.files_rot {
+        if self.mistakes.overwriter == Some(at) || self.oracle.files_rot {
             return;
         }
         for file in self.nodes[at].running().replica().wrong_files() {

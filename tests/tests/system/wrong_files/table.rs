@@ -30,6 +30,10 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.unwrap().success());
 }
 
+fn copy_file(from: &Path, to: &Path) {
+    fs::copy(from, to).unwrap();
+}
+
 /// The files of a data directory whose paths have one of these endings.
 fn files_in(data: &Path, endings: &[&str]) -> Vec<PathBuf> {
     let directories = ["", "shard-0", "shard-0/log", "shard-0/databases"];
@@ -40,22 +44,29 @@ fn files_in(data: &Path, endings: &[&str]) -> Vec<PathBuf> {
             .iter()
             .any(|it| path.to_str().unwrap().ends_with(it))
     };
-    paths.filter(has_ending).collect()
+    let mut paths = Vec::from_iter(paths.filter(has_ending));
+    paths.sort();
+    paths
 }
 
 /// The directories that the mistakes `older` and `foreign` copy from are in `copies`.
 fn make_mistake(data: &Path, endings: &[&str], mistake: &str, copies: &Path) {
-    for path in files_in(data, endings) {
-        let bytes = fs::read(&path).unwrap();
-        fs::remove_file(&path).unwrap();
-        if mistake == "truncated" {
-            fs::write(&path, &bytes[..100]).unwrap();
+    let source = copies.join(mistake);
+    for ending in endings {
+        for path in files_in(data, &[ending]) {
+            let bytes = fs::read(&path).unwrap();
+            fs::remove_file(&path).unwrap();
+            match mistake {
+                "truncated" => fs::write(&path, &bytes[..100]).unwrap(),
+                // Under its own number, a segment could precede the log, and would not be read.
+                "foreign" => copy_file(&files_in(&source, &[ending])[0], &path),
+                _ => {}
+            }
         }
     }
-    let source = copies.join(mistake);
-    if source.exists() {
+    if mistake == "older" {
         for path in files_in(&source, endings) {
-            fs::copy(&path, data.join(path.strip_prefix(&source).unwrap())).unwrap();
+            copy_file(&path, &data.join(path.strip_prefix(&source).unwrap()));
         }
     }
 }

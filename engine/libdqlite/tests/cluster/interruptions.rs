@@ -13,8 +13,8 @@ use super::{Member, assert_keys, make_leader, on_leader, three_voters, wait_for,
 /// Each change of a directory ends with one of these system calls.
 const STEPS: [&str; 3] = ["fsync", "/^rename", "/^unlink"];
 
-/// Starts a member, after recovering it as the only voter if requested, and ends once it has the
-/// key 2.
+/// Starts a member, after recovering it as the only voter if requested, and ends once its leader
+/// has the key 2.
 #[test]
 #[ignore = "it is what the other tests start"]
 fn member_process() {
@@ -30,7 +30,8 @@ fn member_process() {
     node.bind(&address).unwrap();
     node.start().unwrap();
     let has_key = || {
-        let mut client = Client::connect_to(&address).ok()?;
+        let leader = Client::connect_to(&address).ok()?.leader().ok()??;
+        let mut client = Client::connect_to(&leader.address).ok()?;
         client.open("app").ok()?;
         let found = client.query("SELECT 1 FROM t WHERE key = 2", &[]).ok()?;
         found.rows.first().map(drop)
@@ -104,7 +105,11 @@ fn a_member_that_is_interrupted_at_any_step_still_follows_a_recovery() {
         let is_killed = is_killed_at(&members[2], false, call, count);
         members[2].start();
         on_leader(&members[1..2], |it| it.assign_role(id, Role::Standby));
-        wait_for(|| members[2].client().digest("app", 0).is_ok());
+        let digest = |at: usize| {
+            let mut client = Client::connect_to(&members[at].address).ok()?;
+            Some(client.digest("app", 0).ok()?.digest)
+        };
+        wait_for(|| digest(2).is_some_and(|own| Some(own) == digest(1)));
         assert_eq!(members[2].set_aside().len(), 1, "{call} {count}");
         on_leader(&members[1..2], |it| it.remove_member(id));
         members[2].stop();
@@ -114,7 +119,7 @@ fn a_member_that_is_interrupted_at_any_step_still_follows_a_recovery() {
 
 #[test]
 fn a_recovery_on_any_subset_of_the_members_ends_in_one_cluster() {
-    for subset in 1..8 {
+    for subset in 1..8_u8 {
         let mut members = three_voters();
         for id in [1, 9, 5] {
             make_leader(&members, id);
@@ -126,6 +131,15 @@ fn a_recovery_on_any_subset_of_the_members_ends_in_one_cluster() {
                 member.offline().recover(list.clone()).unwrap();
             }
             member.start();
+        }
+        if subset.is_power_of_two() {
+            // That member waits for a quorum, and the others continue until they are recovered.
+            assert_keys(&members, "1");
+            members.iter_mut().for_each(Member::stop);
+            for member in &mut members {
+                member.offline().recover(list.clone()).unwrap();
+                member.start();
+            }
         }
         for id in [1, 9, 5] {
             make_leader(&members, id);

@@ -170,8 +170,8 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
         }
         false => {
             "is missing, perhaps because its drop is lost with the log. If the file was removed by \
-             mistake, put it back before you confirm. Afterwards, never copy it into the \
-             directory, but load it with `ringlite restore`"
+             mistake, do not confirm: put it back, and run this command again. After a recovery, \
+             never copy it into the directory, but load it with `ringlite restore`"
         }
     };
     let path = path.display();

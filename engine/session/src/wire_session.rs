@@ -62,10 +62,14 @@ impl WireSession {
         }
         let ended = client.run_work(work, tag, &connection.interrupter);
         note(client.take_trailer(), ended.is_ok());
-        // A statement with RETURNING has committed when it ends between two rows.
+        // A statement with RETURNING has taken effect when it ends between two rows.
         let reply = match ended {
             Ok(QueryEnd::Whole(reply)) => Ok(reply),
-            Ok(QueryEnd::Interrupted) if may_return_written(sql) => Err(Error::OutcomeUnknown),
+            Ok(QueryEnd::Interrupted) if may_return_written(sql) => match self.in_transaction() {
+                // As in SQLite, an interrupted write rolls back its transaction.
+                true => return self.end(client, rolled_back(Error::interrupted())),
+                false => Err(Error::OutcomeUnknown),
+            },
             Ok(QueryEnd::Interrupted) => Err(Error::interrupted()),
             Ok(QueryEnd::TooLarge) if may_return_written(sql) => Err(Error::returned_too_much()),
             Ok(QueryEnd::TooLarge) => Err(Error::result_too_large()),
@@ -142,6 +146,15 @@ impl WireSession {
             None if was_open => TransactionState::Open,
             None => TransactionState::None,
         };
+    }
+}
+
+/// The reply to a request whose transaction ends with its connection.
+pub(crate) fn rolled_back(error: Error) -> Delivery {
+    Delivery::Replied {
+        reply: Err(error),
+        transaction: Some(TransactionState::None),
+        is_guarded: false,
     }
 }
 

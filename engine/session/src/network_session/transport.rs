@@ -7,7 +7,7 @@ use ringlite_protocol::Trailer;
 use ringlite_protocol::position::Position;
 use ringlite_raft::LogIndex;
 use ringlite_replica::Error;
-use ringlite_replica::request::{SessionOptions, TransactionState};
+use ringlite_replica::request::SessionOptions;
 use ringlite_replica::writes::WriteIds;
 use ringlite_sql::is_cancelled;
 use ringlite_sql::settings::Settings;
@@ -20,7 +20,7 @@ use super::target::Target;
 use crate::calls::{Outgoing, Transport};
 use crate::machine::{Attempted, Delivery, Destination, Environment, Failure};
 use crate::scope::{Scope, sql_of};
-use crate::wire_session::set_up;
+use crate::wire_session::{rolled_back, set_up};
 
 pub(super) struct OverSocket {
     pub(super) target: Arc<Target>,
@@ -164,11 +164,7 @@ impl OverSocket {
 fn inherited_transaction() -> Delivery {
     let what = "the transaction belongs to the process that forked this one: roll it back here, \
                 and begin a new one";
-    Delivery::Replied {
-        reply: Err(Error::misuse(ffi::SQLITE_ABORT_ROLLBACK, what)),
-        transaction: Some(TransactionState::None),
-        is_guarded: false,
-    }
+    rolled_back(Error::misuse(ffi::SQLITE_ABORT_ROLLBACK, what))
 }
 
 impl Environment for OverSocket {

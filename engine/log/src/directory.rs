@@ -6,13 +6,14 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 
+use super::directory_lock::DirectoryLock;
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
 use super::identity::{self, Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 use super::manifest::{self, Stamp};
@@ -21,11 +22,6 @@ use super::recovery::Recovered;
 use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
 use super::{StorageError, predecessors, set_aside, version_check};
-
-/// How long to wait for the lock. It belongs to an open file, which a child of the application
-/// shares between its fork and its exec, even if the node has stopped by then.
-const LOCK_WAIT: Duration = Duration::from_secs(1);
-const LOCK_POLL: Duration = Duration::from_millis(5);
 
 /// The node that wants to open a directory, according to its options.
 pub struct Owner<'a> {
@@ -57,8 +53,7 @@ pub struct DataDirectory {
     /// The shard whose log and databases this handle refers to.
     shard: u32,
     segment_bytes: u64,
-    /// The lock is held while this file is open.
-    lock: Arc<File>,
+    lock: DirectoryLock,
 }
 
 impl DataDirectory {
@@ -70,7 +65,7 @@ impl DataDirectory {
         let root = &root
             .canonicalize()
             .map_err(|source| StorageError::io("find", root, source))?;
-        let lock = lock(root)?;
+        let lock = DirectoryLock::acquire(root)?;
         version_check::reject_newer(root, count_shards(root))?;
         for shard in 0..count_shards(root) {
             let reserved = ReservedSpace::in_shard(&shard_directory::path_in(root, shard));
@@ -110,7 +105,7 @@ impl DataDirectory {
             identity,
             shard: 0,
             segment_bytes,
-            lock: Arc::new(lock),
+            lock,
         };
         if !directory.identity.is_unbound() {
             directory.create_shards()?;
@@ -120,7 +115,11 @@ impl DataDirectory {
 
     /// The lock file. No other node can use the directory while it is open.
     pub fn lock(&self) -> Arc<File> {
-        Arc::clone(&self.lock)
+        self.lock.file()
+    }
+
+    pub(super) fn directory_lock(&self) -> DirectoryLock {
+        self.lock.clone()
     }
 
     /// Creates the directories of the shards.
@@ -302,15 +301,15 @@ fn create_private(path: &Path) -> Result<(), StorageError> {
     made.map_err(|source| StorageError::io("make", path, source))
 }
 
-/// Locks an existing directory against all nodes, until the returned file is closed.
-pub(super) fn lock_existing(root: &Path) -> Result<File, StorageError> {
+/// Locks an existing directory against all nodes, until the result is dropped.
+pub(super) fn lock_existing(root: &Path) -> Result<DirectoryLock, StorageError> {
     let first = shard_directory::path_in(root, 0);
     match first.metadata() {
         Err(_) if shard_directory::has_been_used(root) => Err(StorageError::ManifestLost {
             path: first.join("manifest"),
         }),
         Err(source) => Err(StorageError::io("read", &first, source)),
-        Ok(_) => lock(root),
+        Ok(_) => DirectoryLock::acquire(root),
     }
 }
 
@@ -352,40 +351,6 @@ pub fn disk_use(root: &Path) -> DiskUse {
     DiskUse {
         log_bytes: sizes.sum(),
         free_bytes: space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize)),
-    }
-}
-
-/// Whether a node uses the directory. Nothing is written.
-pub fn is_in_use(root: &Path) -> bool {
-    let Ok(file) = File::open(root.join("lock")) else {
-        return false;
-    };
-    let locked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared);
-    locked == Err(rustix::io::Errno::WOULDBLOCK)
-}
-
-fn lock(root: &Path) -> Result<File, StorageError> {
-    let path = root.join("lock");
-    let file = File::options()
-        .create(true)
-        .write(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(|source| StorageError::io("open", &path, source))?;
-    let deadline = Instant::now() + LOCK_WAIT;
-    loop {
-        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
-                std::thread::sleep(LOCK_POLL);
-            }
-            Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(StorageError::Locked {
-                    path: root.to_owned(),
-                });
-            }
-            Err(error) => return Err(StorageError::io("lock", &path, error.into())),
-        }
     }
 }
 

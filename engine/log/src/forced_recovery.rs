@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use ringlite_raft::{
@@ -20,6 +19,7 @@ use ringlite_replica::{
     payload::{self, DatabaseAct, Section, encode_act},
 };
 
+use super::directory_lock::DirectoryLock;
 use super::hard_state::{self, HardStateRecord};
 use super::identity::{self, Identity};
 use super::manifest;
@@ -44,8 +44,7 @@ pub struct ForcedRecovery {
     missing: Vec<DatabaseFile>,
     /// Both copies of the hard state were corrupt.
     votes_lost: bool,
-    /// The lock is held while this file is open.
-    _lock: Arc<File>,
+    _lock: DirectoryLock,
 }
 
 /// The result of recovering one shard.
@@ -66,7 +65,7 @@ impl ForcedRecovery {
     /// A node uses the directory. Or both copies of a manifest are corrupt or a log is unusable, so
     /// that its state cannot be determined.
     pub fn plan(root: &Path) -> Result<Vec<Self>, StorageError> {
-        let lock = Arc::new(directory::lock_existing(root)?);
+        let lock = directory::lock_existing(root)?;
         super::version_check::reject_newer(root, shard_directory::count_shards(root))?;
         let identity = match Identity::load(root) {
             Err(StorageError::IdentityLost { .. }) if shard_directory::has_been_used(root) => {
@@ -79,7 +78,7 @@ impl ForcedRecovery {
             path: root.join("identity"),
             what: "its cluster has never formed, so it holds no data".to_owned(),
         })?;
-        let plan = |number| Self::plan_shard(root, &identity, number, Arc::clone(&lock));
+        let plan = |number| Self::plan_shard(root, &identity, number, lock.clone());
         let plans: Vec<_> = (0..identity.shards).map(plan).collect::<Result<_, _>>()?;
         if identity.is_reconstructed && !plans.iter().all(Self::owns_its_databases) {
             let path = shard_directory::path_in(root, identity.shards).join("manifest");
@@ -96,13 +95,13 @@ impl ForcedRecovery {
 
     /// Reconstructs a lost identity from the other files. Its remaining fields do not matter to a
     /// single node.
-    fn reconstruct_identity(root: &Path, lock: &Arc<File>) -> Result<Identity, StorageError> {
+    fn reconstruct_identity(root: &Path, lock: &DirectoryLock) -> Result<Identity, StorageError> {
         let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0))?;
         let mut identity = Identity::new(NodeId(0), stamp.incarnation, Vec::new());
         identity.cluster = Some(stamp.cluster);
         identity.shards = shard_directory::count_shards(root);
         identity.is_reconstructed = true;
-        let first = Self::plan_shard(root, &identity, 0, Arc::clone(lock))?;
+        let first = Self::plan_shard(root, &identity, 0, lock.clone())?;
         let own = first.own_member();
         // A node that was always alone has voted for itself. If the vote is for another node, its
         // id is safe to take, since that node will be in another cluster.
@@ -121,7 +120,7 @@ impl ForcedRecovery {
         root: &Path,
         identity: &Identity,
         number: u32,
-        lock: Arc<File>,
+        lock: DirectoryLock,
     ) -> Result<Self, StorageError> {
         let owner = identity.owner_of_files(number);
         let directory = ShardDirectory::new(root, owner);

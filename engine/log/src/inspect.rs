@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::hard_state::{self, HardStateRecord};
 use super::identity::Identity;
 use super::manifest::{self, Manifest, Stamp};
-use super::{StorageError, directory, segment, shard_directory};
+use super::{StorageError, segment, shard_directory};
 
 /// The contents of a data directory, for one shard.
 #[derive(Debug, Serialize)]
@@ -245,7 +245,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
     let recovered = scans.and_then(|scans| recover_log(scans, newest_state, manifest));
     Ok(Inspection {
         directory: root.display().to_string(),
-        in_use: directory::is_in_use(root),
+        in_use: crate::is_in_use(root),
         shard: match &identity {
             Found::Good(identity) if identity.shards == 1 => None,
             _ => Some(number),

@@ -33,6 +33,7 @@ extern crate ringlite_raft;
 mod age;
 mod direct_file;
 mod directory;
+mod directory_lock;
 pub mod forced_recovery;
 mod hard_state;
 mod hints;
@@ -62,7 +63,8 @@ mod writer;
 use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
-pub use directory::{DataDirectory, DiskUse, Owner, disk_use, is_in_use};
+pub use directory::{DataDirectory, DiskUse, Owner, disk_use};
+pub use directory_lock::is_in_use;
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;
@@ -287,7 +289,7 @@ pub enum StorageError {
         data: PathBuf,
     },
     /// The log is corrupt.
-    #[error("the log in {} cannot be used: {source}", path.display())]
+    #[error("the log in {} cannot be used: {source}{}", path.display(), remedy_for(source))]
     Log {
         /// Its directory.
         path: PathBuf,
@@ -307,6 +309,17 @@ pub enum StorageError {
         /// The number of bytes requested.
         expected: usize,
     },
+}
+
+/// The end of the message about an unusable log.
+fn remedy_for(error: &RecoveryError) -> &'static str {
+    match error {
+        RecoveryError::UnknownVersion { .. } => "",
+        _ => {
+            ". Put this node's own log back, or start it with an empty data directory and --join. \
+             If no other member has the data, restore a backup in a new directory"
+        }
+    }
 }
 
 impl StorageError {

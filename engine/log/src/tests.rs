@@ -321,6 +321,18 @@ fn a_start_with_another_lease_promise_waits_for_the_old_one_to_expire() {
     assert_eq!(directory.identity().lease_promise_ms, 100);
 }
 
+#[test]
+fn a_directory_stays_locked_without_its_lock_file() {
+    let root = tempfile::tempdir().unwrap();
+    let first = DataDirectory::open(root.path(), &ALONE, SEGMENT_BYTES).unwrap();
+    std::fs::remove_file(root.path().join("lock")).unwrap();
+    assert!(crate::is_in_use(root.path()));
+    let second = DataDirectory::open(root.path(), &ALONE, SEGMENT_BYTES);
+    assert!(matches!(second, Err(crate::StorageError::Locked { .. })));
+    drop(first);
+    DataDirectory::open(root.path(), &ALONE, SEGMENT_BYTES).unwrap();
+}
+
 /// A child of this process holds the lock between its fork and its exec.
 #[test]
 fn opening_waits_for_a_briefly_held_lock() {

@@ -79,4 +79,5 @@ pub use members::{
 };
 pub use positions::Positions;
 pub use replica::Replica;
+pub use ringlite_formation::{comparison, discovery};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};

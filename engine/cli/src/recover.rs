@@ -176,7 +176,10 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
     };
     let path = path.display();
     let consequence = match database == USERS_DATABASE {
-        true => " It holds the users: until one is added, every client has full access.",
+        true => {
+            " It holds the users: until one is added, authentication is off, and every \
+                 client has full access."
+        }
         false => "",
     };
     format!(

@@ -1,5 +1,6 @@
 //! Users and their rights: who may do what, by every way into a node.
 
+mod files;
 mod hrana;
 mod passwords;
 mod revocation;

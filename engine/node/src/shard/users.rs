@@ -22,6 +22,7 @@ use ringlite_sql::{RunLimits, Sql};
 
 /// How often a node that may have missed the first user checks whether it has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for requesting the leader's commit index.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// More than the users of any cluster need.
@@ -33,6 +34,8 @@ pub(super) struct UsersDatabase {
     /// Whether this node's copy may be out of date, and so is not published yet. That is the case
     /// at least until the replay at startup has ended.
     may_be_stale: Cell<bool>,
+    /// Whether the last read of the users has failed.
+    retries_read: Cell<bool>,
     /// What is published in its place, on a spare.
     copy: RefCell<Option<LeaderCopy>>,
     replica: ReplicaHandle,
@@ -61,6 +64,7 @@ impl UsersDatabase {
         Rc::new(Self {
             id: Cell::default(),
             may_be_stale: Cell::new(peers.place().owns(USERS_DATABASE)),
+            retries_read: Cell::new(false),
             copy: RefCell::default(),
             replica: replica.clone(),
             sql: Rc::clone(sql),
@@ -112,7 +116,7 @@ impl UsersDatabase {
     }
 
     /// Puts the users and permissions that are committed on this node into effect.
-    pub(super) fn mark_current(&self) {
+    pub(super) fn mark_current(self: &Rc<Self>) {
         if self.may_be_stale.replace(false) {
             self.copy.take();
             self.publish();
@@ -168,7 +172,7 @@ impl UsersDatabase {
     }
 
     /// Reads the users, and publishes them to all shards of the node.
-    pub(super) fn publish(&self) {
+    pub(super) fn publish(self: &Rc<Self>) {
         if self.may_be_stale.get() {
             return;
         }
@@ -184,6 +188,7 @@ impl UsersDatabase {
         }
         match self.read_users() {
             Ok(table) => {
+                self.retries_read.set(false);
                 if table.is_some() && self.peers.transport().tls().is_none() {
                     error!(
                         "the cluster has users, but this node has no TLS, so no client can \
@@ -192,10 +197,27 @@ impl UsersDatabase {
                 }
                 self.set(table);
             }
-            Err(error) => error!(
-                "cannot read the users, so the previous permissions stay in effect on this node: \
-                 {error}"
-            ),
+            Err(error) if !self.retries_read.replace(true) => {
+                let effect = match self.shards.users().is_starting() {
+                    true => "this node rejects all clients",
+                    false => "the previous permissions stay in effect on this node",
+                };
+                error!(
+                    "cannot read the users, so {effect} until it can: {error}. If the file stays \
+                     corrupt because no other member has it, stop the node, move {USERS_DATABASE} \
+                     out of its directory, run `ringlite recover`, and add the users again"
+                );
+                executor::spawn(Rc::clone(self).retry_read()).detach();
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// A corrupt page may be repaired, and memory may become free, without a change of the users.
+    async fn retry_read(self: Rc<Self>) {
+        while self.retries_read.get() && !self.halt.is_raised() {
+            executor::sleep(READ_RETRY_INTERVAL).await;
+            self.publish();
         }
     }
 

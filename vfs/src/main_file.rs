@@ -213,6 +213,32 @@ impl MainFile {
         sums_result
     }
 
+    /// Writes a page without its checksum, so it counts as corrupt until [`MainFile::confirm`].
+    pub(crate) fn write_unconfirmed(
+        &self,
+        number: PageNumber,
+        page: &[u8],
+    ) -> Result<(), VfsError> {
+        let written = self.file.write_all_at(page, self.offset_of(number));
+        written.map_err(|source| VfsError::io("write", &self.path, source))
+    }
+
+    /// Writes the checksum of such a page.
+    pub(crate) fn confirm(&self, number: PageNumber, page: &[u8]) -> Result<(), VfsError> {
+        let _replacing = lock(&self.replacing);
+        self.pool
+            .update((self.number, number), self.page_size, page);
+        self.sums.write(&[(number, Page::from(page))])
+    }
+
+    /// Whether its path has come to name another file, or none.
+    pub(crate) fn has_lost_its_name(&self) -> bool {
+        match (self.file.metadata(), self.path.metadata()) {
+            (Ok(open), Ok(named)) => (open.dev(), open.ino()) != (named.dev(), named.ino()),
+            (_, named) => named.is_err_and(|error| error.kind() == io::ErrorKind::NotFound),
+        }
+    }
+
     /// Makes it `page_count` pages long.
     pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
         let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());

@@ -15,9 +15,10 @@ use std::ops::Range;
 use crate::database::Database;
 use crate::error::VfsError;
 use crate::frames::{FrameFault, NewestFrame};
-use crate::page::{Page, PageNumber};
+use crate::lock;
+use crate::main_file::{self, MainFile};
+use crate::page::PageNumber;
 use crate::pin::Pin;
-use crate::{lock, main_file};
 
 /// The corrupt pages in a part of a database file, and the means to repair them: see
 /// [`Pin::check_file`]. While it exists, the WAL is not restarted.
@@ -111,6 +112,11 @@ impl Database {
         number.is_ok_and(|number| self.inner.file.read_page(number, &mut page).is_err())
     }
 
+    /// Whether the file was deleted, moved or replaced while the database is open. This blocks.
+    pub fn has_lost_its_file(&self) -> bool {
+        self.inner.file.has_lost_its_name() && self.inner.require_present().is_ok()
+    }
+
     /// The size that the file has, unless it was truncated.
     pub fn expected_file_bytes(&self) -> u64 {
         self.inner.file.bytes()
@@ -176,26 +182,40 @@ impl FileCheck {
     /// [`VfsError::Removed`], or with an IO error.
     pub fn repair(&self, pages: &[(PageNumber, &[u8])]) -> Result<usize, VfsError> {
         let inner = &*self.pin.database.inner;
+        let has_other_size = |(_, page): &&(_, &[u8])| page.len() != inner.page_size.as_usize();
+        if let Some((number, _)) = pages.iter().find(has_other_size) {
+            return Err(VfsError::InvalidPages {
+                name: inner.name.clone(),
+                page: number.0,
+                reason: "does not have the size of a page",
+            });
+        }
+        // The content digest is computed from the checksums. One that became durable before its
+        // page could make a wrong file pass its check after a power loss.
+        self.write_and_sync(pages, MainFile::write_unconfirmed)?;
+        self.write_and_sync(pages, MainFile::confirm)
+    }
+
+    /// Calls `write` for the pages that still need a repair, and returns their number.
+    fn write_and_sync(
+        &self,
+        pages: &[(PageNumber, &[u8])],
+        write: fn(&MainFile, PageNumber, &[u8]) -> Result<(), VfsError>,
+    ) -> Result<usize, VfsError> {
+        let inner = &*self.pin.database.inner;
         // Once the database is closed, another handle may own its file.
         let maintenance = lock(&inner.maintenance);
         let changed = self.changed_since()?;
-        let mut repaired = 0;
+        let mut count = 0;
         for (number, page) in pages {
-            if page.len() != inner.page_size.as_usize() {
-                return Err(VfsError::InvalidPages {
-                    name: inner.name.clone(),
-                    page: number.0,
-                    reason: "does not have the size of a page",
-                });
-            }
             if self.damaged.contains(number) && !has(&changed, *number) {
-                inner.file.write_pages(&[(*number, Page::from(*page))])?;
-                repaired += 1;
+                write(&inner.file, *number, page)?;
+                count += 1;
             }
         }
         drop(maintenance);
         inner.file.sync()?;
-        Ok(repaired)
+        Ok(count)
     }
 
     /// The pages that have an image that was not yet checkpointed at the time of the check.

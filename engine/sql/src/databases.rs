@@ -102,7 +102,9 @@ impl Sql {
             database: id,
             survey,
             digest: database.content_digest(&at).ok(),
-            has_rebuilt_checksums: database.has_rebuilt_checksums(),
+            // An empty file is no database, whoever vouches for it.
+            has_rebuilt_checksums: database.has_rebuilt_checksums()
+                && database.expected_file_bytes() > 0,
         })
     }
 

@@ -218,3 +218,45 @@ fn a_restore_ends_the_warning_about_corrupt_pages() {
     wait_for_warning(&nodes, 0, "has corrupt pages", false);
     assert_has_row(&nodes);
 }
+
+#[test]
+fn a_file_that_is_deleted_while_the_node_runs_can_still_be_saved() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    fs::remove_file(nodes.nodes[0].data.join("shard-0/databases/app")).unwrap();
+    wait_for_warning(&nodes, 0, "was deleted, moved or replaced", true);
+    for command in [&["backup"][..], &["restore", "--replace"]] {
+        let mut run = Command::new(PROGRAM);
+        run.args(command).args([&nodes.nodes[0].address, "app"]);
+        run.arg(directory.path().join("backup"));
+        assert!(run.status().unwrap().success());
+    }
+    wait_for_warning(&nodes, 0, "was deleted, moved or replaced", false);
+    nodes.stop(0);
+    nodes.restart(0);
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn an_empty_file_is_rejected_and_the_right_one_can_be_put_back() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let (data, moved) = (nodes.nodes[0].data.clone(), directory.path().join("app"));
+    let file = data.join("shard-0/databases/app");
+    fs::rename(&file, &moved).unwrap();
+    fs::write(&file, b"").unwrap();
+    fs::remove_file(file.with_extension("sum")).unwrap();
+    assert_refuses(&mut nodes, 0, "do not match this node's log");
+
+    fs::remove_file(&file).unwrap();
+    fs::remove_file(file.with_extension("sum")).unwrap();
+    let mut recover = Command::new(PROGRAM);
+    let unconfirmed = recover.arg("recover").arg(&data).output().unwrap();
+    let plan = String::from_utf8(unconfirmed.stderr).unwrap();
+    assert!(plan.contains("do not confirm: put it back"), "{plan}");
+    fs::rename(&moved, &file).unwrap();
+    assert!(refusal_of_recovery(&data).contains("needs no recovery"));
+    nodes.restart(0);
+    assert_has_row(&nodes);
+}

@@ -254,6 +254,7 @@ impl Shard {
         executor::spawn(Rc::clone(self).run_timer()).detach();
         executor::spawn(Rc::clone(self).follow_commits()).detach();
         executor::spawn(Rc::clone(&self.repairs).scan_files()).detach();
+        executor::spawn(Rc::clone(&self.repairs).watch_for_lost_files()).detach();
         self.snapshot_receiver.discard_leftovers();
         executor::spawn(Rc::clone(self).receive_returned()).detach();
         // The shard owns the writer, so a strong reference would form a cycle.

@@ -4,6 +4,7 @@
 //! A statement that reads a corrupt page fails. The whole file is then checked in slices on the
 //! blocking pool, concurrently with other work.
 
+mod lost_files;
 mod scan;
 mod wrong_files;
 

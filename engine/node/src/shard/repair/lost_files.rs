@@ -1,0 +1,70 @@
+//! Warns of database files that were deleted, moved or replaced while the node runs.
+//!
+//! The node keeps using the open file, whose data ends with the process. Until then an operator can
+//! still save it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringlite_replica::Replica;
+use ringlite_runtime::executor;
+use ringlite_vfs::Database;
+
+use super::Repairs;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+impl Repairs {
+    /// Examines the files only when their directory has changed, since there may be thousands.
+    pub(in crate::shard) async fn watch_for_lost_files(self: Rc<Self>) {
+        let directory = self.sql.borrow().directory().to_owned();
+        let (mut last_change, mut suspects, mut lost) = (None, Vec::new(), Vec::new());
+        while !self.halt.is_raised() {
+            executor::sleep(INTERVAL).await;
+            let path = directory.clone();
+            let change = executor::unblock(move || path.metadata().ok()?.modified().ok()).await;
+            if std::mem::replace(&mut last_change, change) == change && suspects.is_empty() {
+                continue;
+            }
+            // A restore or a snapshot also replaces files, just before it closes their databases.
+            let earlier = std::mem::replace(&mut suspects, self.find_lost_files().await);
+            let confirmed = suspects
+                .iter()
+                .filter(|name| earlier.binary_search(name).is_ok());
+            let confirmed = Vec::from_iter(confirmed.cloned());
+            if confirmed != lost {
+                lost = confirmed;
+                self.report_lost_files(&lost);
+            }
+        }
+    }
+
+    /// The names of the databases, in order.
+    async fn find_lost_files(&self) -> Vec<String> {
+        let statuses = self.replica.with(Replica::databases).into_iter();
+        let open = statuses.filter_map(|it| self.sql.borrow().database(it.id).ok().cloned());
+        let open = Vec::from_iter(open);
+        executor::unblock(move || {
+            let lost = open.into_iter().filter(Database::has_lost_its_file);
+            let mut names = Vec::from_iter(lost.map(|database| database.name().to_owned()));
+            names.sort_unstable();
+            names
+        })
+        .await
+    }
+
+    /// Only the log names the databases, since every user can read the warnings.
+    fn report_lost_files(&self, names: &[String]) {
+        let (prefix, node) = (self.peers.place().prefix(), self.peers.identity().node);
+        let warning = (!names.is_empty()).then(|| {
+            warn!("{prefix}the files of these databases were deleted or replaced: {names:?}");
+            format!(
+                "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
+                 which its log names, and loses it when it stops: first save that database with \
+                 `ringlite backup`. If another member has the file, restart this node. Otherwise \
+                 load the backup with `ringlite restore --replace`"
+            )
+        });
+        (self.shards).set_warnings(&format!("{prefix}lost files"), Vec::from_iter(warning));
+    }
+}

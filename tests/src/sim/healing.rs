@@ -214,14 +214,29 @@ impl Cluster {
         let index = self.commit_index();
         self.catch_up(index, |cluster| cluster.has_quorum_at(index));
         let deadline = self.now + self.patience();
+        self.write_row();
+        assert!(self.now <= deadline, "it took too long to heal");
+        self.catch_up(self.commit_index(), |_| false);
+    }
+
+    /// Commits a row, which the final checks must find.
+    pub(super) fn write_row(&mut self) {
         let token = self.oracle.token();
         let row = UNCONTESTED + token;
         let sql = format!("INSERT INTO item VALUES ({row}, {token}) ON CONFLICT DO NOTHING");
         let work = ringlite_replica::request::Work::Execute(text(sql));
         self.ask_until_answered("db0", &Request::Sql(work));
         self.oracle.acknowledge(token);
-        assert!(self.now <= deadline, "it took too long to heal");
-        self.catch_up(self.commit_index(), |_| false);
+    }
+
+    /// Steps until a write succeeds, and all members have it and right files.
+    pub(super) fn await_repairs(&mut self) {
+        self.check_liveness();
+        // A spare receives no entries, so its files stay as they are.
+        self.settle("the repair of files", |cluster| {
+            let sound = cluster.sound();
+            (cluster.with_wrong_files().iter()).all(|at| !sound.contains(at))
+        });
     }
 
     /// The highest commit index of any running node.
@@ -283,12 +298,7 @@ impl Cluster {
 
     /// Once all is well everything ends, works and agrees.
     pub(crate) fn check(&mut self) {
-        self.check_liveness();
-        // A spare receives no entries, so its files stay as they are.
-        self.settle("the repair of files", |cluster| {
-            let sound = cluster.sound();
-            (cluster.with_wrong_files().iter()).all(|at| !sound.contains(at))
-        });
+        self.await_repairs();
         self.settle("the operations", |cluster| {
             cluster.clients.iter().all(Client::is_idle)
         });
@@ -298,6 +308,7 @@ impl Cluster {
         self.check_handovers();
         self.finish_upgrade();
         self.check_steadiness();
+        self.check_overwrite();
         let mut tokens = BTreeSet::new();
         for database in 0..DATABASES {
             self.check_database(database, &mut tokens);

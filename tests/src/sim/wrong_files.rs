@@ -14,6 +14,9 @@ use super::settings::{Mode, Settings};
 use super::tally::Kind;
 
 const DATABASES: [&str; 2] = ["db0", "db1"];
+/// With a log window of up to this size, this many writes usually make a snapshot necessary.
+const SHORT_LOG_BYTES: u64 = 60_000;
+const WRITES_MAX: usize = 200;
 
 /// A database file and its checksums, as they were on some node.
 struct SavedCopy {
@@ -29,6 +32,8 @@ pub(super) struct Mistakes {
     has_repairs: bool,
     /// The only node that overwrites its files. It is the victim, if there is one.
     overwriter: Option<usize>,
+    /// Whether that node lacks space although the storm is over.
+    is_disk_full: bool,
     copies: Vec<SavedCopy>,
     /// The databases whose files a node has removed itself before a crash.
     dropped: BTreeSet<(usize, DatabaseId)>,
@@ -46,6 +51,7 @@ impl Mistakes {
             victim,
             has_repairs: can_repair && is_free,
             overwriter: victim,
+            is_disk_full: false,
             copies: Vec::new(),
             dropped: BTreeSet::new(),
             random,
@@ -60,9 +66,47 @@ impl Cluster {
         let member = self.nodes[at].id;
         let may_overwrite = self.nodes[leader].running().replica().may_overwrite(member);
         let mistakes = &mut self.mistakes;
+        let is_full = mistakes.is_disk_full || self.is_stormy && mistakes.random.per_mille(500);
         mistakes.has_repairs
-            && (may_overwrite || self.is_stormy && mistakes.random.per_mille(500))
+            && (may_overwrite || is_full)
             && *mistakes.overwriter.get_or_insert(at) == at
+    }
+
+    /// A member that is behind and has no space for a snapshot overwrites its files, while it or
+    /// the leader crashes at random steps.
+    pub(super) fn check_overwrite(&mut self) {
+        if !self.mistakes.has_repairs || self.settings.log_window_bytes > SHORT_LOG_BYTES {
+            return;
+        }
+        let at = *self.mistakes.overwriter.get_or_insert(0);
+        let last = self.nodes[at].running().replica().status().last;
+        self.crash(at, false);
+        for _ in 0..WRITES_MAX {
+            self.write_row();
+            let mut others = self.nodes.iter().filter(|node| node.process.is_some());
+            if others.all(|node| node.told.base.index > last) {
+                break;
+            }
+        }
+        self.mistakes.is_disk_full = true;
+        self.start(at);
+        let begun = self.tally.of(Kind::SnapshotOverwrites);
+        let deadline = self.now + self.patience();
+        while self.tally.of(Kind::SnapshotOverwrites) == begun && self.now < deadline {
+            self.step();
+        }
+        for _ in 0..self.mistakes.random.below(3) {
+            for _ in 0..self.mistakes.random.below(60) {
+                self.step();
+            }
+            let leader = self
+                .leader()
+                .filter(|_| self.mistakes.random.per_mille(600));
+            let (victim, power_fails) = (leader.unwrap_or(at), self.mistakes.random.per_mille(500));
+            self.crash(victim, power_fails);
+            self.start(victim);
+        }
+        self.await_repairs();
     }
 
     /// In each unit of time of a storm.

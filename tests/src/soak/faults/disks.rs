@@ -1,18 +1,23 @@
 //! Faults of the nodes' disks.
 
 use std::fs::{self, File};
+use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::Injection;
+use crate::clock::Clock;
+use crate::process;
 use crate::soak::ledger::{DATABASES, READ};
-use crate::soak::world::World;
 use crate::soak::world::access::Request;
 use crate::soak::world::machine::{DISK_BYTES, Machine};
 use crate::soak::world::troubles::{Ongoing, Trouble};
+use crate::soak::world::{CLIENT_HOST, TIMEOUT, World};
 
 /// Less than the twentieth of the disk below which a node counts it as nearly full.
 const LITTLE_BYTES: u64 = DISK_BYTES as u64 / 25;
+const CLONE_PORT: u16 = 9100;
 
 /// Another program takes the free space, until the result is dropped.
 fn fill<'a>(world: &'a World<'_>, machine: &Machine, free_bytes: u64) -> (File, Ongoing<'a>) {
@@ -113,6 +118,54 @@ pub(super) fn wrong_file(fault: &mut Injection<'_>) {
     fault.start(machine);
     drop(trouble);
     world.expect("repair of a wrong file", || read_locally(world, machine));
+}
+
+/// A copy of the standby's directory runs at another address, and the members must report that.
+/// Two copies of a voter could vote differently, which is beyond the fault model.
+pub(super) fn clone(fault: &mut Injection<'_>) {
+    let world = fault.world;
+    let Some(machine) = standby(world) else {
+        return;
+    };
+    let copy = tempfile::tempdir_in(world.directory).expect("the directory is writable");
+    let _trouble = world.troubles.begin(Trouble::AbsentNode);
+    machine.kill();
+    let mut command = Command::new("cp");
+    command.arg("-aT").arg(machine.data()).arg(copy.path());
+    process::run(&mut command, b"", TIMEOUT).succeeded();
+    fault.start(machine);
+
+    let mut options = world.options(machine.number);
+    options.retain(|option| !option.starts_with("--listen="));
+    let host = world.network.ip_address(machine.host);
+    options.push(format!("--listen={host}:{CLONE_PORT}"));
+    // A process does not outlive the thread that has started it.
+    world.network.on(machine.host, || {
+        let mut clone = machine.spawn(world, copy.path(), &options);
+        let fault = &*fault;
+        world.network.on(CLIENT_HOST, || {
+            fault.hold(format_args!("node {}", machine.number));
+            world.expect("report of a clone", || {
+                let overview = world.access.overview(machine.number + 1)?;
+                let warnings = overview["status"]["warnings"].to_string();
+                warnings
+                    .contains("runs twice")
+                    .then_some(())
+                    .ok_or(warnings)
+            });
+        });
+        process::signal(clone.id(), Signal::KILL);
+        process::wait(&mut clone, TIMEOUT);
+        Clock::clean_up_after(clone.id());
+    });
+}
+
+fn standby<'a>(world: &'a World<'_>) -> Option<&'a Machine> {
+    let overview = world.access.overview(0).ok()?;
+    let members = overview["status"]["members"].as_array()?;
+    world.machines.iter().find(|machine| {
+        (members.iter()).any(|it| it["address"] == machine.address && it["role"] == "standby")
+    })
 }
 
 pub(super) fn wipe(world: &World<'_>, machine: &Machine) {

@@ -54,6 +54,7 @@ pub(super) static FAULTS: &[Fault] = &[
     fault("start-on-full-disk", &[Disk, Process, Health], disks::start),
     fault("replace-disk", &[Process, Health], disks::replace),
     fault("wrong-file", &[Disk, Process, Health], disks::wrong_file),
+    fault("clone", &[Disk, Process, Network, Health], disks::clone).with_standby(),
     fault("clock-jump", &[Clock], clocks::jump),
     fault("boot-in-1970", &[Clock, Process], clocks::boot_in_1970),
     fault("failing-store", &[Store], backup::fail),
@@ -86,6 +87,11 @@ const fn fault(
 impl Fault {
     const fn in_directory(mut self) -> Self {
         self.applies_to = |setup| !setup.s3;
+        self
+    }
+
+    const fn with_standby(mut self) -> Self {
+        self.applies_to = |setup| setup.nodes > 3;
         self
     }
 

@@ -75,18 +75,18 @@ impl Machine {
                     self.judge_exit(world, status);
                 }
             } else if let Some(options) = options {
-                *child = Some(self.spawn(world, options));
+                *child = Some(self.spawn(world, &self.data(), options));
             }
         }
         self.kill();
     }
 
-    fn spawn(&self, world: &World<'_>, options: &Options) -> Child {
+    pub(crate) fn spawn(&self, world: &World<'_>, data: &Path, options: &Options) -> Child {
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.expect("the directory is writable");
         let mut command = world.command();
         self.clock.apply(&mut command);
-        command.arg("serve").arg(self.data()).args(options);
+        command.arg("serve").arg(data).args(options);
         command.stdin(Stdio::null());
         command.stdout(log.try_clone().unwrap()).stderr(log);
         command.spawn().expect("the binary starts")

@@ -206,6 +206,22 @@ def test_a_failover_aborts_the_whole_transaction(cluster: Cluster) -> None:
 
 
 @pytest.mark.usefixtures("choice")
+def test_a_failover_after_an_inner_rollback_fails_the_outer_block(cluster: Cluster) -> None:
+    def kill_before_release(execute: Any, sql: str, *rest: Any) -> Any:
+        if sql.startswith("RELEASE"):
+            with cluster.leader_killed():
+                pass
+        return execute(sql, *rest)
+
+    with pytest.raises(OperationalError), transaction.atomic():
+        add("lost")
+        wrapper = connection.execute_wrapper(kill_before_release)
+        with wrapper, pytest.raises(KeyError), transaction.atomic():
+            raise KeyError
+    assert texts() == ["Tea"]
+
+
+@pytest.mark.usefixtures("choice")
 def test_dates_and_time_zones() -> None:
     questions = Question.objects
     assert questions.get(published__hour=3, published__week_day=1).published == MOMENT

@@ -118,7 +118,12 @@ class Cursor:
                 parameters = for_adapters(parameters)
             rowid = None
             if not statement.is_query:
-                self._rowcount, rowid = session.execute(statement, parameters, autocommit)
+                if statement.changes_rows:
+                    self._rowcount, rowid = session.execute(statement, parameters, autocommit)
+                else:
+                    self._rowcount, rowid = connection._run_possible_begin(
+                        session.execute, statement, parameters, autocommit
+                    )
             elif self._streams or self._detect_types or connection._converts:
                 self._query_with_options(sql, statement, parameters)
             else:

@@ -91,11 +91,16 @@ def test_a_begin_that_raises_leaves_no_transaction(
             session.begin()
             raise KeyboardInterrupt
 
+        def execute(self, *arguments: Any) -> None:
+            session.execute(*arguments)
+            raise KeyboardInterrupt
+
     monkeypatch.setattr(db, "_session", Interrupted())
     db.commit()
-    with pytest.raises(KeyboardInterrupt):
-        db.begin()
-    assert not db.in_transaction
+    for begin in db.begin, lambda: db.execute("BEGIN IMMEDIATE"):
+        with pytest.raises(KeyboardInterrupt):
+            begin()
+        assert not db.in_transaction
 
 
 def test_a_new_connection_inherits_no_state(db: ringlite.Connection, url: str) -> None:

@@ -41,7 +41,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
     SchemaEditorClass = DatabaseSchemaEditor
-    _lost_savepoint: str | None = None
+    _rolled_back_savepoint: str | None = None
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
         # The test runner and dbshell also read NAME.
@@ -83,19 +83,24 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self.connection.begin()
         super()._savepoint(sid)  # type: ignore[misc]
 
-    # If a rollback to a savepoint fails, Django rolls the outer block back without an error. After
-    # the loss of a transaction, its next statement or its commit must raise one instead.
+    # If the rollback to a savepoint or its release after that fails, Django rolls the outer block
+    # back without an error. After the loss of a transaction, its next statement or its commit must
+    # raise one instead.
     def _savepoint_rollback(self, sid: str) -> None:
+        self._rolled_back_savepoint = sid
         try:
             super()._savepoint_rollback(sid)  # type: ignore[misc]
         except OperationalError:
             if not self.connection._is_aborted():
                 raise
-            self._lost_savepoint = sid
 
     def _savepoint_commit(self, sid: str) -> None:
-        if sid != self._lost_savepoint or not self.connection._is_aborted():
+        follows_rollback, self._rolled_back_savepoint = sid == self._rolled_back_savepoint, None
+        try:
             super()._savepoint_commit(sid)  # type: ignore[misc]
+        except OperationalError:
+            if not (follows_rollback and self.connection._is_aborted()):
+                raise
 
     # Django relies on PRAGMA foreign_keys having no effect within a transaction, as in SQLite.
     # Here it would outlast the transaction, and stay off after a failure.

@@ -49,7 +49,7 @@ pub(crate) fn restore_if_new(settings: &NodeSettings) -> Result<(), NodeError> {
             what: "--restore-at needs --restore-from".into(),
         }),
         None => Ok(()),
-        Some(_) if data.join(IDENTITY).exists() => {
+        Some(_) if data.join(IDENTITY).exists() || ringlite_log::has_been_used(data) => {
             let data = data.display();
             info!("{data} already belongs to a node, so --restore-from restores nothing");
             Ok(())

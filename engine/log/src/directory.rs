@@ -5,7 +5,6 @@ use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
@@ -113,12 +112,8 @@ impl DataDirectory {
         Ok(directory)
     }
 
-    /// The lock file. No other node can use the directory while it is open.
-    pub fn lock(&self) -> Arc<File> {
-        self.lock.file()
-    }
-
-    pub(super) fn directory_lock(&self) -> DirectoryLock {
+    /// No other node can use the directory while this exists.
+    pub fn lock(&self) -> DirectoryLock {
         self.lock.clone()
     }
 

@@ -1,6 +1,7 @@
 //! Keeps a second node or command out of a data directory.
 
 use std::fs::File;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,11 +19,11 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// The locks on a directory and on its file `lock`. They end when the last clone is dropped.
 #[derive(Clone)]
-pub(super) struct DirectoryLock {
+pub struct DirectoryLock {
     /// Earlier releases lock only this file.
     file: Arc<File>,
     /// An operator may delete the file as a stale lock, but not the directory.
-    _directory: Arc<File>,
+    directory: Arc<File>,
 }
 
 impl DirectoryLock {
@@ -40,12 +41,13 @@ impl DirectoryLock {
         wait_for(&file, &path, root)?;
         Ok(Self {
             file: Arc::new(file),
-            _directory: Arc::new(directory),
+            directory: Arc::new(directory),
         })
     }
 
-    pub(super) fn file(&self) -> Arc<File> {
-        Arc::clone(&self.file)
+    /// The locked descriptors. A lock lasts while any copy of its descriptor is open.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.file.as_fd(), self.directory.as_fd()]
     }
 }
 

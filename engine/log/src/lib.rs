@@ -64,7 +64,7 @@ use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::{DataDirectory, DiskUse, Owner, disk_use};
-pub use directory_lock::is_in_use;
+pub use directory_lock::{DirectoryLock, is_in_use};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;
@@ -76,6 +76,7 @@ pub(crate) use recovery::Recovered;
 use ringlite_raft::{EntryId, Fault, LogIndex, RecoveryError};
 use rustix::io::Errno;
 pub use segment::SEGMENT_BYTES;
+pub use shard_directory::has_been_used;
 pub use staging::{Position, STAGING_RETENTION, StagedFile, Staging, StagingArea};
 pub use writer::{LogWriter, WriteDone, start};
 

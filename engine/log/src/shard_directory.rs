@@ -169,7 +169,7 @@ pub(super) fn count_shards(root: &Path) -> u32 {
 }
 
 /// Whether any shard has a file of a node that has run, which may have voted or have data.
-pub(super) fn has_been_used(root: &Path) -> bool {
+pub fn has_been_used(root: &Path) -> bool {
     let has_files = |path: PathBuf| {
         path.read_dir()
             .is_ok_and(|mut files| files.next().is_some())

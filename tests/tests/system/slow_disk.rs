@@ -240,8 +240,10 @@ fn nobody_gets_the_directory_of_a_killed_node_before_its_writes_have_ended() {
             thread::yield_now();
         }
         drop(node);
-        let lock = File::open(data.join("lock")).unwrap();
-        assert!(lock.try_lock().is_err(), "a write is under way");
+        for path in [&data, &data.join("lock")] {
+            let lock = File::open(path).unwrap();
+            assert!(lock.try_lock().is_err(), "a write is in flight");
+        }
     });
     disk.device.set_flush_time(Duration::ZERO);
     assert_eq!(start(&data).stop().code, Some(0));

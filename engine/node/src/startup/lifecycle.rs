@@ -1,9 +1,7 @@
 //! The task cycle of a node on its shards' executors, from forming the cluster to stopping.
 
 use std::cell::RefCell;
-use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +28,7 @@ use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
 use crate::shard::{self, Shard};
 use ringlite_client::ClientError;
-use ringlite_log::{DataDirectory, Hint, Identity, ManifestFile};
+use ringlite_log::{DataDirectory, DirectoryLock, Hint, Identity, ManifestFile};
 use ringlite_peers::Peers;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::seeds::Seeds;
@@ -225,7 +223,7 @@ pub(super) fn join_shard(thread: ShardThread) -> std::result::Result<(), NodeErr
 pub(super) fn start_executor<Task>(
     setup: &ShardSetup,
     shard: u32,
-    lock: Arc<File>,
+    lock: DirectoryLock,
     task: impl FnOnce() -> Task + Send + 'static,
 ) -> std::result::Result<ShardThread, NodeError>
 where
@@ -239,9 +237,9 @@ where
     };
     let (other_cores, spin) = (setup.worker_cores(), setup.spin);
     let thread = std::thread::Builder::new().name(name).spawn(move || {
-        let held = Arc::clone(&lock);
+        let held = lock.clone();
         let locked_task = async move {
-            executor::hold(held.as_fd()).map_err(|error| fails(error.to_string()))?;
+            executor::hold(&held.descriptors()).map_err(|error| fails(error.to_string()))?;
             task().await
         };
         let ended = executor::run_pinned(core, other_cores, spin, locked_task);

@@ -284,10 +284,10 @@ pub async fn unblock_write<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
     unblock(work).await
 }
 
-/// Keeps a file open, and therefore locked, until this executor has no operation in flight. This
+/// Keeps files open, and therefore locked, until this executor has no operation in flight. This
 /// also holds if the process is killed, since its writes can outlive it.
-pub fn hold(file: BorrowedFd<'_>) -> io::Result<()> {
-    current().ring.hold(file)
+pub fn hold(files: &[BorrowedFd<'_>]) -> io::Result<()> {
+    current().ring.hold(files)
 }
 
 /// Allocates a buffer that is aligned for direct IO.

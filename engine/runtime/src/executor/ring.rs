@@ -31,8 +31,8 @@ pub(super) trait Ring {
     /// Submits queued operations to the kernel.
     fn submit(&self);
 
-    /// Keeps a file open until the last operation has completed.
-    fn hold(&self, file: BorrowedFd<'_>) -> io::Result<()>;
+    /// Keeps files open until the last operation has completed. It can be called only once.
+    fn hold(&self, files: &[BorrowedFd<'_>]) -> io::Result<()>;
 
     /// Releases the files of [`hold`](Self::hold).
     fn release(&self);

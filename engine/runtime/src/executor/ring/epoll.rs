@@ -263,8 +263,10 @@ impl Ring for Epoll {
 
     fn submit(&self) {}
 
-    fn hold(&self, file: BorrowedFd<'_>) -> io::Result<()> {
-        self.held.borrow_mut().push(file.try_clone_to_owned()?);
+    fn hold(&self, files: &[BorrowedFd<'_>]) -> io::Result<()> {
+        for file in files {
+            self.held.borrow_mut().push(file.try_clone_to_owned()?);
+        }
         Ok(())
     }
 

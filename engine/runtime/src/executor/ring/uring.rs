@@ -185,10 +185,10 @@ impl Ring for Uring {
         }
     }
 
-    /// Registers the file, so that the ring has its own reference to it.
-    fn hold(&self, file: BorrowedFd<'_>) -> io::Result<()> {
-        let ring = self.ring.borrow();
-        ring.submitter().register_files(&[file.as_raw_fd()])
+    /// Registers the files, so that the ring has its own references to them.
+    fn hold(&self, files: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let descriptors = Vec::from_iter(files.iter().map(|file| file.as_raw_fd()));
+        self.ring.borrow().submitter().register_files(&descriptors)
     }
 
     /// This is explicit because the kernel tears a ring down only some time after it is closed.

@@ -221,12 +221,14 @@ impl UsersDatabase {
         }
     }
 
-    /// False while the file of the users is incomplete or wrong. It could lack all users, or have
-    /// one that was removed.
+    /// False while the file of the users is incomplete or wrong, or a snapshot replaces it. It
+    /// could lack all users, or have one that was removed.
     fn is_readable(&self) -> bool {
-        let is_readable =
-            |id| (self.replica).with(|it| !it.has_database(id) || it.database_of(id).is_some());
-        self.id.get().is_none_or(is_readable)
+        let has_database = |id: &DatabaseId| self.replica.with(|it| it.has_database(*id));
+        self.id.get().filter(has_database).is_none_or(|id| {
+            let is_right = self.replica.with(|it| it.database_of(id)).is_some();
+            is_right && self.sql.borrow().database(id).is_ok()
+        })
     }
 
     fn set(&self, table: Option<Table>) {

@@ -75,7 +75,9 @@ impl Cluster {
     /// A member that is behind and has no space for a snapshot overwrites its files, while it or
     /// the leader crashes at random steps.
     pub(super) fn check_overwrite(&mut self) {
-        if !self.mistakes.has_repairs || self.settings.log_window_bytes > SHORT_LOG_BYTES {
+        let is_short = self.settings.log_window_bytes <= SHORT_LOG_BYTES;
+        let all_run = self.nodes.iter().all(|node| node.process.is_some());
+        if !(self.mistakes.has_repairs && is_short && all_run) {
             return;
         }
         let at = *self.mistakes.overwriter.get_or_insert(0);

@@ -72,8 +72,9 @@ impl Database {
     }
 
     /// Whether the checksums were missing when it was opened, and were computed from its pages.
+    /// It is false for a file that is truncated or is no database, which no operator can vouch for.
     pub fn has_rebuilt_checksums(&self) -> bool {
-        self.inner.file.sums().is_rebuilt()
+        self.inner.file.sums().is_rebuilt() && self.inner.file.is_as_long_as_its_header_says()
     }
 }
 

@@ -179,6 +179,8 @@ pub(crate) unsafe extern "C" fn sync(_file: *mut ffi::sqlite3_file, _flags: c_in
 
 /// The size is at least one page, which is checked at open and maintained. If it were 0, SQLite
 /// would delete the WAL.
+const PAGE_BYTES_MIN: u64 = 512;
+
 unsafe extern "C" fn main_file_size(
     file: *mut ffi::sqlite3_file,
     size: *mut ffi::sqlite3_int64,
@@ -186,8 +188,10 @@ unsafe extern "C" fn main_file_size(
     guarded(ffi::SQLITE_IOERR_FSTAT, || {
         // SAFETY: SQLite passes an open main file.
         let handle = unsafe { handle_of::<MainHandle>(file) };
+        // SQLite would discard the WAL of an empty file, which a file under repair may be.
+        let bytes = handle.database.file.bytes().max(PAGE_BYTES_MIN);
         // SAFETY: SQLite passes a valid pointer for the size.
-        unsafe { *size = handle.database.file.bytes().cast_signed() };
+        unsafe { *size = bytes.cast_signed() };
         ffi::SQLITE_OK
     })
 }

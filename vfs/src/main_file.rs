@@ -127,6 +127,16 @@ impl MainFile {
         Ok(u32::try_from(pages).unwrap_or(u32::MAX))
     }
 
+    /// Whether it has a database header, and all the pages that this counts.
+    pub(crate) fn is_as_long_as_its_header_says(&self) -> bool {
+        let mut header = [0; HEADER_BYTES];
+        let is_read = self.file.read_exact_at(&mut header, 0).is_ok();
+        let page_count = u32::from_be_bytes([28, 29, 30, 31].map(|at| header[at]));
+        is_read
+            && page_size_of(&header) == Ok(self.page_size)
+            && self.stored_pages().is_ok_and(|stored| page_count <= stored)
+    }
+
     /// Like [`MainFile::read_page`], but from the shared page cache if it was read recently.
     pub(crate) fn pooled_page(&self, number: PageNumber) -> Result<(PooledPage, usize), VfsError> {
         let read = |into: &mut [u8]| self.read_page(number, into);
@@ -228,6 +238,8 @@ impl MainFile {
         let _replacing = lock(&self.replacing);
         self.pool
             .update((self.number, number), self.page_size, page);
+        let end = self.offset_of(number) + page.len() as u64;
+        self.bytes.fetch_max(end, Ordering::AcqRel);
         self.sums.write(&[(number, Page::from(page))])
     }
 

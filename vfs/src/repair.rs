@@ -104,12 +104,20 @@ impl Database {
         self.inner.clear_corruption();
     }
 
-    /// Whether the page at this offset of the file is corrupt or unreadable. It may still have an
-    /// intact image in the WAL. This blocks.
+    /// Whether the page at this offset of the file is corrupt or unreadable. Unless it has an image
+    /// in the WAL, that is recorded as if a statement had read it. This blocks.
     pub fn is_corrupt_at(&self, offset: u64) -> bool {
         let mut page = vec![0; self.page_size().as_usize()];
-        let number = u32::try_from(offset / page.len() as u64 + 1).map(PageNumber);
-        number.is_ok_and(|number| self.inner.file.read_page(number, &mut page).is_err())
+        let Ok(number) = u32::try_from(offset / page.len() as u64 + 1).map(PageNumber) else {
+            return false;
+        };
+        let is_corrupt = self.inner.file.read_page(number, &mut page).is_err();
+        if is_corrupt
+            && (self.changed_since(self.backfilled_frames())).is_ok_and(|it| !has(&it, number))
+        {
+            drop(self.inner.read_file_page(number, &mut page));
+        }
+        is_corrupt
     }
 
     /// Whether the file was deleted, moved or replaced while the database is open. This blocks.
@@ -192,41 +200,46 @@ impl FileCheck {
         }
         // The content digest is computed from the checksums. One that became durable before its
         // page could make a wrong file pass its check after a power loss.
-        self.write_and_sync(pages, MainFile::write_unconfirmed)?;
-        self.write_and_sync(pages, MainFile::confirm)
+        let written = self.write_and_sync(pages, MainFile::write_unconfirmed)?;
+        Ok(self.write_and_sync(&written, MainFile::confirm)?.len())
     }
 
-    /// Calls `write` for the pages that still need a repair, and returns their number.
-    fn write_and_sync(
+    /// Calls `write` for the pages that still need a repair, and returns those.
+    fn write_and_sync<'a>(
         &self,
-        pages: &[(PageNumber, &[u8])],
+        pages: &[(PageNumber, &'a [u8])],
         write: fn(&MainFile, PageNumber, &[u8]) -> Result<(), VfsError>,
-    ) -> Result<usize, VfsError> {
+    ) -> Result<Vec<(PageNumber, &'a [u8])>, VfsError> {
         let inner = &*self.pin.database.inner;
         // Once the database is closed, another handle may own its file.
         let maintenance = lock(&inner.maintenance);
         let changed = self.changed_since()?;
-        let mut count = 0;
-        for (number, page) in pages {
-            if self.damaged.contains(number) && !has(&changed, *number) {
-                write(&inner.file, *number, page)?;
-                count += 1;
-            }
+        let mut pages = pages.to_vec();
+        pages.retain(|(number, _)| self.damaged.contains(number) && !has(&changed, *number));
+        for (number, page) in &pages {
+            write(&inner.file, *number, page)?;
         }
         drop(maintenance);
         inner.file.sync()?;
-        Ok(count)
+        Ok(pages)
     }
 
     /// The pages that have an image that was not yet checkpointed at the time of the check.
     fn changed_since(&self) -> Result<Vec<NewestFrame>, VfsError> {
-        let inner = &*self.pin.database.inner;
+        self.pin.database.changed_since(self.backfilled)
+    }
+}
+
+impl Database {
+    /// The pages that have an image in a frame after `frame`.
+    fn changed_since(&self, frame: u32) -> Result<Vec<NewestFrame>, VfsError> {
+        let inner = &*self.inner;
         loop {
             let history = lock(&inner.history);
             inner.require_present()?;
             let (epoch, last) = (inner.epoch(), history.committed.max_frame());
             drop(history);
-            match epoch.frames.newest(self.backfilled + 1, last) {
+            match epoch.frames.newest(frame.min(last) + 1, last) {
                 Ok(found) => return Ok(found),
                 // A rollback has moved the frames to the next epoch, or a joint commit was undone.
                 // Retry.

@@ -34,7 +34,11 @@ pub(crate) enum RecoverError {
     #[error("{0}")]
     Storage(#[from] StorageError),
     /// The node starts without it.
-    #[error("{} needs no recovery: it is intact, and its node is the only member", path.display())]
+    #[error(
+        "{} needs no recovery: its log is intact, no database file is missing, and its node is \
+         the only member",
+        path.display()
+    )]
     Needless {
         /// The directory.
         path: PathBuf,
@@ -177,8 +181,8 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
     let path = path.display();
     let consequence = match database == USERS_DATABASE {
         true => {
-            " It holds the users: until one is added, authentication is off, and every \
-                 client has full access."
+            " It holds the users: until one is added, authentication is off, and every client \
+             has full access. They cannot be restored from a backup, so add them again."
         }
         false => "",
     };

@@ -306,6 +306,15 @@ impl Error {
         Self::busy(BusyReason::WriteLock)
     }
 
+    /// A write would spread one of several differing copies of its database.
+    pub(crate) fn copies_differ() -> Self {
+        Self::misuse(
+            rusqlite::ffi::SQLITE_READONLY,
+            "the database is read-only, because the voters' copies of it differ and no majority \
+             agrees on one: see the warning in the status",
+        )
+    }
+
     /// Whether a statement was interrupted. It then had no effect.
     pub fn is_interrupt(&self) -> bool {
         matches!(self, Self::Sqlite { code, .. } if *code == rusqlite::ffi::SQLITE_INTERRUPT)

@@ -102,9 +102,7 @@ impl Sql {
             database: id,
             survey,
             digest: database.content_digest(&at).ok(),
-            // An empty file is no database, whoever vouches for it.
-            has_rebuilt_checksums: database.has_rebuilt_checksums()
-                && database.expected_file_bytes() > 0,
+            has_rebuilt_checksums: database.has_rebuilt_checksums(),
         })
     }
 
@@ -146,7 +144,11 @@ impl Sql {
         let directory = self.directory.clone();
         move || {
             existing.iter().try_for_each(Database::sync_file)?;
-            super::sync_directory(&directory)
+            // If an operator has removed it, the open files can still be backed up.
+            match directory.exists() {
+                true => super::sync_directory(&directory),
+                false => Ok(()),
+            }
         }
     }
 
@@ -261,6 +263,11 @@ impl Sql {
     /// The directory of the database files.
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    /// The handles of all open databases, including those with a wrong file.
+    pub fn open_databases(&self) -> Vec<Database> {
+        self.databases.values().cloned().collect()
     }
 
     /// Opens the file with a database's name plus `suffix`, to read its raw bytes. `None` if the

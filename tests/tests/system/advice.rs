@@ -238,16 +238,18 @@ fn a_file_that_is_deleted_while_the_node_runs_can_still_be_saved() {
 }
 
 #[test]
-fn an_empty_file_is_rejected_and_the_right_one_can_be_put_back() {
+fn a_truncated_file_is_rejected_and_the_right_one_can_be_put_back() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
     nodes.stop(0);
     let (data, moved) = (nodes.nodes[0].data.clone(), directory.path().join("app"));
     let file = data.join("shard-0/databases/app");
     fs::rename(&file, &moved).unwrap();
-    fs::write(&file, b"").unwrap();
-    fs::remove_file(file.with_extension("sum")).unwrap();
-    assert_refuses(&mut nodes, 0, "do not match this node's log");
+    for length in [0, 4096] {
+        fs::write(&file, &fs::read(&moved).unwrap()[..length]).unwrap();
+        fs::remove_file(file.with_extension("sum")).unwrap();
+        assert_refuses(&mut nodes, 0, "do not match this node's log");
+    }
 
     fs::remove_file(&file).unwrap();
     fs::remove_file(file.with_extension("sum")).unwrap();

@@ -214,3 +214,67 @@ fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
     add_rows(&nodes, "app");
     assert_rows(&nodes, 300);
 }
+
+#[test]
+fn copies_that_differ_without_a_majority_are_kept_until_one_is_restored() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--format-level-max", "9"]);
+    let oldest = stop_with_older_copy(&mut nodes, 0);
+    nodes.restart(0);
+    let older = stop_with_older_copy(&mut nodes, 1);
+    nodes.stop(0);
+    nodes.stop(2);
+    write(&nodes, 0, &oldest);
+    write(&nodes, 1, &older);
+    nodes.set_arguments(&[]);
+    (0..3).for_each(|number| nodes.restart(number));
+    wait_until("a rejected write", || {
+        match session(&nodes, "app").execute("DELETE FROM t WHERE 0", &[]) {
+            Err(error) if error.to_string().contains("copies of it differ") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    add_rows(&nodes, "other");
+
+    let (address, copy) = (&nodes.nodes[2].address, directory.path().join("copy"));
+    for command in [["backup", "--local"], ["restore", "--replace"]] {
+        let mut run = Command::new(PROGRAM);
+        run.args(command).args([address, "app"]).arg(&copy);
+        assert!(run.status().unwrap().success());
+    }
+    add_rows(&nodes, "app");
+    assert_rows(&nodes, 400);
+}
+
+#[test]
+fn emptied_files_can_be_read_as_soon_as_they_are_repaired() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    nodes.stop(2);
+    write(&nodes, 2, &[Vec::new(), Vec::new()]);
+    let sql = "UPDATE t SET a = randomblob(1000) WHERE rowid = 1";
+    session(&nodes, "app").execute(sql, &[]).unwrap();
+    nodes.restart(2);
+    wait_for_log(&nodes, 2, "repaired database app", 1);
+    lead(&nodes, 2);
+    add_rows(&nodes, "app");
+    assert_rows(&nodes, 200);
+}
+
+#[test]
+fn a_leader_repairs_a_corrupt_page_that_it_sends_to_a_new_member() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--log-window", "64KiB"]);
+    (0..50).for_each(|_| add_rows(&nodes, "other"));
+    nodes.stop(0);
+    let mut files = read(&nodes, 0, "app");
+    files[0][50_000] ^= 1;
+    write(&nodes, 0, &files);
+    nodes.restart(0);
+    lead(&nodes, 0);
+    nodes.join();
+    wait_for_log(&nodes, 0, "the snapshot for", 1);
+    // The background scan would find the page only later.
+    assert!(nodes.words(0).contains("is corrupt"), "{}", nodes.words(0));
+    wait_for_log(&nodes, 0, "corrupt pages replaced: 1", 1);
+}

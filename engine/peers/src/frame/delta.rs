@@ -61,7 +61,9 @@ impl Delta {
         for (number, block) in chunk.chunks(block_bytes).enumerate() {
             let offset = at.offset + u64::from(bytes);
             bytes += block.len() as u32;
-            if (hashes.get(number)).is_some_and(|own| *own == hash(block) || is_corrupt(offset)) {
+            let own = hashes.get(number);
+            // Every page that is sent is verified, so that a corrupt one is reported.
+            if own.is_some_and(|own| *own == hash(block)) || is_corrupt(offset) && own.is_some() {
                 reused |= 1 << number;
                 continue;
             }

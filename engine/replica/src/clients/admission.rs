@@ -54,6 +54,12 @@ impl<'a> Admission<'a> {
             .div_ceil(DATABASE_SHARES);
         self.speculation.batch().bytes_of(database) < share_bytes
             && !self.databases.is_parked(context, database)
+            && !self.is_disputed(database)
+    }
+
+    /// Whether the voters' copies of a database differ, without a majority for any.
+    pub(super) fn is_disputed(&self, database: DatabaseId) -> bool {
+        self.databases.surveys.is_disputed(database)
     }
 
     pub(super) fn is_paused(&self, context: &Context, database: DatabaseId) -> bool {

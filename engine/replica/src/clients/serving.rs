@@ -207,6 +207,9 @@ impl Clients {
                 self.queues.postpone(database, deadline);
             }
         }
+        for parked in self.queues.withdraw_writers(|id| admission.is_disputed(id)) {
+            self.reject_waiting(context, parked.request, Error::copies_differ());
+        }
         let (deadline, error) = match admission.check_writable(context) {
             Err(error) => (u64::MAX, error),
             Ok(()) => (now, Error::write_lock_held()),

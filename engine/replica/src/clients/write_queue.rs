@@ -178,6 +178,12 @@ impl WriteQueues {
         self.take_if(|parked| Some(parked.deadline <= now))
     }
 
+    /// Removes the writers that wait for a database for which `matches` is true.
+    pub(super) fn withdraw_writers(&mut self, matches: impl Fn(DatabaseId) -> bool) -> Vec<Parked> {
+        let is_wanted = |parked: &Parked| parked.databases.iter().any(|id| matches(*id));
+        self.take_if(|parked| Some(parked.opens_with.is_none() && is_wanted(parked)))
+    }
+
     /// The databases that requests wait for.
     pub(super) fn waited_for(&self) -> Vec<DatabaseId> {
         let queues = self.queues.iter();

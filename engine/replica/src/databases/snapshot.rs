@@ -44,6 +44,7 @@ struct Sending {
     bytes: u64,
     /// Whether the member may overwrite its files.
     overwrites: bool,
+    omits_wrong_file: bool,
     /// Set once the member has installed it.
     catch_up: Option<CatchUp>,
 }
@@ -229,6 +230,7 @@ impl Databases {
                 hold: head.base.index,
                 bytes: self.catalogue.iter().map(|(_, state)| state.bytes()).sum(),
                 overwrites,
+                omits_wrong_file: self.catalogue.has_wrong_file(),
                 catch_up: None,
             };
             self.snapshots.sending.insert(to, sending);
@@ -288,6 +290,13 @@ impl Databases {
         });
         if self.snapshots.sending.is_empty() {
             return;
+        }
+        // A member may be rejecting a snapshot for a file that is now repaired or dropped.
+        for (to, sending) in &self.snapshots.sending {
+            let is_in_flight = sending.catch_up.is_none();
+            if is_in_flight && sending.omits_wrong_file && !self.catalogue.has_wrong_file() {
+                self.snapshots.wanted.insert(*to);
+            }
         }
         if self.snapshots.is_overwriting() {
             self.snapshots.next_overwrite_at = context.now + 2 * context.election_ticks();

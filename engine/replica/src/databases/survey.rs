@@ -3,7 +3,8 @@
 //! Its copies may already differ, so no single one is trusted. The leader logs a request, and each
 //! voter reports its own digest as of that entry. If a majority agree with the leader, it logs that
 //! digest, plus the changes since. If they agree on another, the leader's file is wrong. Without a
-//! majority the database stays as it is, and the leader tries again later.
+//! majority the leader tries again later. If the reports differ, it rejects writes meanwhile, since
+//! pages of its own copy would corrupt the others.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,8 @@ const DATABASES_MAX: usize = 32;
 const WAIT_TIMEOUTS: u64 = 2;
 /// The pause before the next survey of a database doubles, from that time up to an hour.
 const PAUSE_TICKS_MAX: u64 = 360_000;
+/// The same while writes wait for the result: ten seconds.
+const DISPUTE_PAUSE_TICKS_MAX: u64 = 1_000;
 
 /// A member's digest of a database, as of the entry that has requested it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +126,10 @@ impl Surveys {
         disputed.filter_map(|(id, it)| it.has_differing_copies.then_some(*id))
     }
 
+    pub(crate) fn is_disputed(&self, database: DatabaseId) -> bool {
+        (self.undecided.get(&database)).is_some_and(|it| it.has_differing_copies)
+    }
+
     /// On each tick. Returns a database whose file on this leader differs from the majority's.
     pub(crate) fn tick(
         &mut self,
@@ -205,12 +212,17 @@ impl Surveys {
         for (id, poll) in std::mem::take(&mut self.polls) {
             let before = self.undecided.get(&id);
             let pause_ticks = before.map_or(context.election_ticks(), |it| it.pause_ticks * 2);
-            let pause_ticks = pause_ticks.min(PAUSE_TICKS_MAX);
             let digests = poll.of_voters(context);
+            let has_differing_copies = digests.iter().any(|digest| *digest != digests[0])
+                || before.is_some_and(|it| it.has_differing_copies);
+            let pause_ticks = pause_ticks.min(match has_differing_copies {
+                true => DISPUTE_PAUSE_TICKS_MAX,
+                false => PAUSE_TICKS_MAX,
+            });
             let undecided = Undecided {
                 retry_at: context.now + pause_ticks,
                 pause_ticks,
-                has_differing_copies: digests.iter().any(|digest| *digest != digests[0]),
+                has_differing_copies,
             };
             self.undecided.insert(id, undecided);
         }

@@ -188,21 +188,19 @@ fn refusal(file: &WrongFile) -> String {
              load its backup with `ringlite restore`"
         ),
         Some(_) => {
-            let otherwise = match file.has_pending_changes {
-                true => format!(
-                    "If only the checksums are wrong, remove them. Otherwise move {name} out of \
-                     the directory, drop the database with `ringlite recover`, and load that file \
-                     or a backup with `ringlite restore`"
-                ),
+            let remedy = match file.has_pending_changes {
+                true => "If only the checksums are wrong, remove them".to_owned(),
                 false => format!(
-                    "If {name} is a complete database, and you accept the loss of the changes \
-                     that it lacks, remove {name}.sum"
+                    "If {name} passes SQLite's integrity_check, and you accept the loss of the \
+                     changes that it lacks, remove {name}.sum"
                 ),
             };
             format!(
                 "the files of database {name:?} do not match this node's log, so they are \
                  truncated, an older copy, or another database's: put the right {name} and \
-                 {name}.sum back. {otherwise}"
+                 {name}.sum back. {remedy}. Otherwise move {name} out of the directory, drop the \
+                 database with `ringlite recover`, and load that file or a backup with `ringlite \
+                 restore`"
             )
         }
     }

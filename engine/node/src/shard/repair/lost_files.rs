@@ -6,7 +6,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::Replica;
 use ringlite_runtime::executor;
 use ringlite_vfs::Database;
 
@@ -23,7 +22,7 @@ impl Repairs {
             executor::sleep(INTERVAL).await;
             let path = directory.clone();
             let change = executor::unblock(move || path.metadata().ok()?.modified().ok()).await;
-            if std::mem::replace(&mut last_change, change) == change && suspects.is_empty() {
+            if last_change.replace(change) == Some(change) && suspects.is_empty() {
                 continue;
             }
             // A restore or a snapshot also replaces files, just before it closes their databases.
@@ -41,12 +40,12 @@ impl Repairs {
 
     /// The names of the databases, in order.
     async fn find_lost_files(&self) -> Vec<String> {
-        let statuses = self.replica.with(Replica::databases).into_iter();
-        let open = statuses.filter_map(|it| self.sql.borrow().database(it.id).ok().cloned());
-        let open = Vec::from_iter(open);
+        let open = self.sql.borrow().open_databases();
         executor::unblock(move || {
-            let lost = open.into_iter().filter(Database::has_lost_its_file);
+            let lost = open.iter().filter(|database| database.has_lost_its_file());
             let mut names = Vec::from_iter(lost.map(|database| database.name().to_owned()));
+            // These may be the last handles of databases that were dropped meanwhile.
+            open.into_iter().for_each(Database::free);
             names.sort_unstable();
             names
         })
@@ -61,8 +60,9 @@ impl Repairs {
             format!(
                 "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
                  which its log names, and loses it when it stops: first save that database with \
-                 `ringlite backup`. If another member has the file, restart this node. Otherwise \
-                 load the backup with `ringlite restore --replace`"
+                 `ringlite backup`. If another member has the file, restart this node, or replace \
+                 it if the format level is below 10. Otherwise load the backup with `ringlite \
+                 restore --replace`"
             )
         });
         (self.shards).set_warnings(&format!("{prefix}lost files"), Vec::from_iter(warning));

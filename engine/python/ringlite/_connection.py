@@ -24,7 +24,6 @@ from ._types import Parameters
 
 ReadLevel = Literal["linearizable", "leader", "local"]
 AnyConnection = TypeVar("AnyConnection", bound="Connection")
-Result = TypeVar("Result")
 
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _remote_connections: "weakref.WeakSet[Connection]" = weakref.WeakSet()
@@ -321,17 +320,15 @@ class Connection:
         with self._turn():
             if self._trace:
                 self._trace.report(BEGIN)
-            self._run_possible_begin(self._idle_session().begin)
-
-    def _run_possible_begin(self, run: Callable[..., Result], *arguments: Any) -> Result:
-        """Leaves no new transaction if a signal's handler raises after a BEGIN has succeeded."""
-        was_open = self._session.in_transaction()
-        try:
-            return run(*arguments)
-        except BaseException:
-            if not was_open and self._session.in_transaction():
-                self._session.rollback()
-            raise
+            session = self._idle_session()
+            was_open = session.in_transaction()
+            try:
+                session.begin()
+            except BaseException:
+                # A signal's handler can raise after the BEGIN has succeeded.
+                if not was_open and session.in_transaction():
+                    session.rollback()
+                raise
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""

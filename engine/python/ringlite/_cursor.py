@@ -118,18 +118,23 @@ class Cursor:
                 parameters = for_adapters(parameters)
             rowid = None
             if not statement.is_query:
-                if statement.changes_rows:
-                    self._rowcount, rowid = session.execute(statement, parameters, autocommit)
-                else:
-                    self._rowcount, rowid = connection._run_possible_begin(
-                        session.execute, statement, parameters, autocommit
-                    )
-            elif self._streams or self._detect_types or connection._converts:
-                self._query_with_options(sql, statement, parameters)
+                self._rowcount, rowid = session.execute(statement, parameters, autocommit)
             else:
-                self._result = _, rows = session.query(statement, parameters, autocommit)
-                self._rows = iter(rows)
-                self._rowcount = len(rows) if statement.changes_rows else -1
+                may_begin = not (
+                    statement.is_select or statement.changes_rows or session.in_transaction()
+                )
+                try:
+                    if self._streams or self._detect_types or connection._converts:
+                        self._query_with_options(sql, statement, parameters)
+                    else:
+                        self._result = _, rows = session.query(statement, parameters, autocommit)
+                        self._rows = iter(rows)
+                        self._rowcount = len(rows) if statement.changes_rows else -1
+                except BaseException:
+                    # A signal's handler can raise after a BEGIN has succeeded.
+                    if may_begin and session.in_transaction():
+                        session.rollback()
+                    raise
             if statement.inserts:
                 self._lastrowid = rowid
         return self

@@ -91,8 +91,8 @@ def test_a_begin_that_raises_leaves_no_transaction(
             session.begin()
             raise KeyboardInterrupt
 
-        def execute(self, *arguments: Any) -> None:
-            session.execute(*arguments)
+        def query(self, *arguments: Any) -> None:
+            session.query(*arguments)
             raise KeyboardInterrupt
 
     monkeypatch.setattr(db, "_session", Interrupted())

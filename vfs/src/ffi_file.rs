@@ -177,10 +177,8 @@ pub(crate) unsafe extern "C" fn sync(_file: *mut ffi::sqlite3_file, _flags: c_in
     ffi::SQLITE_OK
 }
 
-/// The size is at least one page, which is checked at open and maintained. If it were 0, SQLite
-/// would delete the WAL.
-const PAGE_BYTES_MIN: u64 = 512;
-
+/// The size is at least one page, also for a file that is empty until its repair. If it were 0,
+/// SQLite would delete the WAL.
 unsafe extern "C" fn main_file_size(
     file: *mut ffi::sqlite3_file,
     size: *mut ffi::sqlite3_int64,
@@ -188,8 +186,8 @@ unsafe extern "C" fn main_file_size(
     guarded(ffi::SQLITE_IOERR_FSTAT, || {
         // SAFETY: SQLite passes an open main file.
         let handle = unsafe { handle_of::<MainHandle>(file) };
-        // SQLite would discard the WAL of an empty file, which a file under repair may be.
-        let bytes = handle.database.file.bytes().max(PAGE_BYTES_MIN);
+        let file = &handle.database.file;
+        let bytes = file.bytes().max(file.page_size().bytes().into());
         // SAFETY: SQLite passes a valid pointer for the size.
         unsafe { *size = bytes.cast_signed() };
         ffi::SQLITE_OK

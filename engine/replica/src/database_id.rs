@@ -14,3 +14,6 @@ impl fmt::Display for DatabaseId {
         write!(out, "{}", self.0)
     }
 }
+
+/// The database that holds the users. Only users with the permission `users` can open it.
+pub const USERS_DATABASE: &str = "ringlite.users";

@@ -60,7 +60,7 @@ pub mod writes;
 
 pub use cluster_settings::{ClusterSettings, RoleTargets};
 pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, TICK_MS, WAL_BYTES_DEFAULT, ticks_to_ms};
-pub use database_id::DatabaseId;
+pub use database_id::{DatabaseId, USERS_DATABASE};
 pub use databases::{
     CheckpointPace, DIGESTS_WAITING_MAX, DatabaseStatus, DigestReport, RESTORE_CHUNK_BYTES_MAX,
     WrongFile,

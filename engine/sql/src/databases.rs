@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
+use std::io::ErrorKind::NotFound;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -144,10 +145,10 @@ impl Sql {
         let directory = self.directory.clone();
         move || {
             existing.iter().try_for_each(Database::sync_file)?;
-            // If an operator has removed it, the open files can still be backed up.
-            match directory.exists() {
-                true => super::sync_directory(&directory),
-                false => Ok(()),
+            match super::sync_directory(&directory) {
+                // An operator has removed it. The open files can still be backed up.
+                Err(VfsError::Io { source, .. }) if source.kind() == NotFound => Ok(()),
+                synced => synced,
             }
         }
     }

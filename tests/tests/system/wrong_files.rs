@@ -235,6 +235,13 @@ fn copies_that_differ_without_a_majority_are_kept_until_one_is_restored() {
         }
     });
     add_rows(&nodes, "other");
+    let successor = (nodes.at(nodes.leader().address()) + 1) % 3;
+    lead(&nodes, successor);
+    assert!(
+        session(&nodes, "app")
+            .execute("DELETE FROM t", &[])
+            .is_err()
+    );
 
     let (address, copy) = (&nodes.nodes[2].address, directory.path().join("copy"));
     for command in [["backup", "--local"], ["restore", "--replace"]] {

@@ -3,7 +3,7 @@
 use ringlite_raft::FormatLevel;
 
 use crate::context::Context;
-use crate::databases::Databases;
+use crate::databases::{Databases, Dispute};
 use crate::members::Members;
 use crate::request::SessionId;
 use crate::speculation::Speculation;
@@ -54,12 +54,12 @@ impl<'a> Admission<'a> {
             .div_ceil(DATABASE_SHARES);
         self.speculation.batch().bytes_of(database) < share_bytes
             && !self.databases.is_parked(context, database)
-            && !self.is_disputed(database)
+            && self.databases.dispute_of(context, database) == Dispute::None
     }
 
     /// Whether the voters' copies of a database differ, without a majority for any.
-    pub(super) fn is_disputed(&self, database: DatabaseId) -> bool {
-        self.databases.surveys.is_disputed(database)
+    pub(super) fn is_disputed(&self, context: &Context, database: DatabaseId) -> bool {
+        self.databases.dispute_of(context, database) == Dispute::Found
     }
 
     pub(super) fn is_paused(&self, context: &Context, database: DatabaseId) -> bool {

@@ -207,7 +207,10 @@ impl Clients {
                 self.queues.postpone(database, deadline);
             }
         }
-        for parked in self.queues.withdraw_writers(|id| admission.is_disputed(id)) {
+        for parked in self
+            .queues
+            .withdraw_writers(|id| admission.is_disputed(context, id))
+        {
             self.reject_waiting(context, parked.request, Error::copies_differ());
         }
         let (deadline, error) = match admission.check_writable(context) {

@@ -41,6 +41,7 @@ use restores::Restores;
 use snapshot::Snapshots;
 use staged_pages::StagedPages;
 pub use survey::DigestReport;
+pub(crate) use survey::Dispute;
 use survey::Surveys;
 pub(crate) use survey::propose_acts;
 

@@ -244,6 +244,7 @@ impl Databases {
     fn can_send_snapshot(&self, context: &Context) -> bool {
         let mut states = self.catalogue.iter().map(|(_, state)| state);
         !self.catalogue.has_check_up_to(context.raft.commit())
+            && !self.has_dispute(context)
             && states.all(|it| !(it.is_wrong() || it.is_incomplete) || it.has_digest_in_file())
     }
 

@@ -3,19 +3,19 @@
 //! Its copies may already differ, so no single one is trusted. The leader logs a request, and each
 //! voter reports its own digest as of that entry. If a majority agree with the leader, it logs that
 //! digest, plus the changes since. If they agree on another, the leader's file is wrong. Without a
-//! majority the leader tries again later. If the reports differ, it rejects writes meanwhile, since
-//! pages of its own copy would corrupt the others.
+//! majority the leader tries again later. If the reports differ, it rejects writes and sends no
+//! snapshots meanwhile, since pages of its own copy would corrupt the others.
 
 use std::collections::BTreeMap;
 
 use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Message, NodeId, Term};
 use ringlite_vfs::ContentDigest;
 
-use super::Catalogue;
 use super::content::FileStatus;
+use super::{Catalogue, DatabaseState, Databases};
 use crate::context::Context;
 use crate::payload::{DatabaseAct, encode_act};
-use crate::{DatabaseEffect, DatabaseId};
+use crate::{DatabaseEffect, DatabaseId, USERS_DATABASE};
 
 /// The first byte of the message. Those of deltas, holds and follower reports are lower.
 const REPORT_KIND: u8 = 5;
@@ -77,6 +77,10 @@ impl Poll {
         reports.copied().collect()
     }
 
+    fn differs(&self, context: &Context) -> bool {
+        (self.of_voters(context).windows(2)).any(|pair| pair[0] != pair[1])
+    }
+
     /// The digest that a majority of the voters have reported.
     fn agreed(&self, context: &Context) -> Option<ContentDigest> {
         let mut digests = self.of_voters(context);
@@ -103,6 +107,49 @@ pub(crate) struct Surveys {
     ends_at: u64,
     polls: BTreeMap<DatabaseId, Poll>,
     undecided: BTreeMap<DatabaseId, Undecided>,
+    /// Whether this node has led since before the level of digests. Otherwise an earlier leader
+    /// may have found copies that differ.
+    is_first_leader: bool,
+}
+
+/// What a leader knows about differences between the voters' copies of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dispute {
+    None,
+    /// Writes wait for the end of a survey.
+    Possible,
+    /// Writes are rejected.
+    Found,
+}
+
+impl Databases {
+    pub(crate) fn dispute_of(&self, context: &Context, id: DatabaseId) -> Dispute {
+        // The users stay writable, because no restore could end a dispute about them.
+        let is_exposed = |state: &DatabaseState| {
+            state.digests.newest().is_none() && state.name() != USERS_DATABASE
+        };
+        if !self.catalogue.get(id).is_some_and(is_exposed)
+            || context.format_level() < FormatLevel::CONTENT_DIGESTS
+            || context.is_sole_voter()
+        {
+            return Dispute::None;
+        }
+        let surveys = &self.surveys;
+        let differs = (surveys.polls.get(&id)).is_some_and(|poll| poll.differs(context));
+        match surveys.undecided.get(&id) {
+            Some(undecided) if undecided.has_differing_copies => Dispute::Found,
+            None if !surveys.is_first_leader => Dispute::Possible,
+            _ if differs => Dispute::Possible,
+            _ => Dispute::None,
+        }
+    }
+
+    /// Whether a snapshot could replace a right copy with a wrong one, and so decide a dispute.
+    /// A leader that does not serve yet holds no surveys, and may need a snapshot for its quorum.
+    pub(super) fn has_dispute(&self, context: &Context) -> bool {
+        let is_disputed = |(id, _)| self.dispute_of(context, id) != Dispute::None;
+        context.serving && self.catalogue.iter().any(is_disputed)
+    }
 }
 
 impl Surveys {
@@ -126,10 +173,6 @@ impl Surveys {
         disputed.filter_map(|(id, it)| it.has_differing_copies.then_some(*id))
     }
 
-    pub(crate) fn is_disputed(&self, database: DatabaseId) -> bool {
-        (self.undecided.get(&database)).is_some_and(|it| it.has_differing_copies)
-    }
-
     /// On each tick. Returns a database whose file on this leader differs from the majority's.
     pub(crate) fn tick(
         &mut self,
@@ -137,6 +180,7 @@ impl Surveys {
         catalogue: &mut Catalogue,
     ) -> Option<DatabaseId> {
         let has_digests = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
+        self.is_first_leader |= !has_digests && context.serving;
         if !has_digests || !context.takes_proposals() || context.is_flushing {
             return None;
         }
@@ -163,11 +207,13 @@ impl Surveys {
     }
 
     fn begin(&mut self, context: &mut Context, catalogue: &Catalogue) {
-        let is_due = |id| (self.undecided.get(&id)).is_none_or(|it| it.retry_at <= context.now);
+        let due_at = |id| self.undecided.get(&id).map_or(0, |it| it.retry_at);
         let lacking = catalogue.iter().filter(|(id, state)| {
-            state.digests.newest().is_none() && is_due(*id) && catalogue.is_live(*id)
+            state.digests.newest().is_none() && due_at(*id) <= context.now && catalogue.is_live(*id)
         });
-        let lacking = Vec::from_iter(lacking.take(DATABASES_MAX));
+        let mut lacking = Vec::from_iter(lacking);
+        lacking.sort_by_key(|(id, _)| due_at(*id));
+        lacking.truncate(DATABASES_MAX);
         let acts = (lacking.iter()).map(|&(database, _)| DatabaseAct::RequestDigest { database });
         let Some(index) = propose_acts(context, acts) else {
             return;
@@ -212,9 +258,8 @@ impl Surveys {
         for (id, poll) in std::mem::take(&mut self.polls) {
             let before = self.undecided.get(&id);
             let pause_ticks = before.map_or(context.election_ticks(), |it| it.pause_ticks * 2);
-            let digests = poll.of_voters(context);
-            let has_differing_copies = digests.iter().any(|digest| *digest != digests[0])
-                || before.is_some_and(|it| it.has_differing_copies);
+            let has_differing_copies =
+                poll.differs(context) || before.is_some_and(|it| it.has_differing_copies);
             let pause_ticks = pause_ticks.min(match has_differing_copies {
                 true => DISPUTE_PAUSE_TICKS_MAX,
                 false => PAUSE_TICKS_MAX,

@@ -6,8 +6,7 @@ use ringlite_replica::rows::{RowBatch, Value};
 
 use super::Permissions;
 
-/// The database that holds the users. Only users with the permission `users` can open it.
-pub const USERS_DATABASE: &str = "ringlite.users";
+pub use ringlite_replica::USERS_DATABASE;
 
 /// The user, if it exists, whose permissions apply to clients that are anonymous or have an unknown
 /// name.

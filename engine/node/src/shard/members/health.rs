@@ -76,9 +76,10 @@ impl Health {
         let warning = names.first().map(|_| {
             format!(
                 "{prefix}the voters' copies of a database differ, and no majority agrees on one, \
-                 so none is repaired, and writes to it are rejected. The leader's log names it. \
-                 Start any voter that is down, or save each copy with `ringlite backup --local` \
-                 and load the right one with `ringlite restore --replace`"
+                 so none is repaired, writes to it are rejected, and no member gets a snapshot. \
+                 The leader's log names it. Start any voter that is down, or save each copy with \
+                 `ringlite backup --local` and load the right one with `ringlite restore \
+                 --replace`"
             )
         });
         shards.set_warnings(&format!("{prefix}copies"), Vec::from_iter(warning));

@@ -1,6 +1,7 @@
 //! The leader's state of one snapshot connection: what to read next, and how to encode it. It is
 //! shared with the simulator.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Result;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -154,6 +155,20 @@ impl Departure {
     }
 }
 
+/// Whether the page at an offset is corrupt. A page of several blocks is verified only once.
+fn corruption_check(database: Option<&Database>) -> impl Fn(u64) -> bool {
+    let last = Cell::new(None);
+    move |offset| {
+        database.is_some_and(|database| {
+            let page = offset / u64::from(database.page_size().bytes());
+            let known = last.get().filter(|(number, _)| *number == page);
+            let checked = known.unwrap_or_else(|| (page, database.is_corrupt_at(offset)));
+            last.set(Some(checked));
+            checked.1
+        })
+    }
+}
+
 impl Slice {
     /// Hashes and compresses the bytes that were read, and returns the frame with the number of
     /// them that it carries. If none were read, the frame ends the file.
@@ -174,7 +189,7 @@ impl Slice {
             }
             Some(hashes) => {
                 let limit = self.literal_bytes_max;
-                let is_corrupt = |offset| database.is_some_and(|it| it.is_corrupt_at(offset));
+                let is_corrupt = corruption_check(database);
                 let mut delta =
                     Delta::new(self.at, &read, self.block_bytes, hashes, limit, is_corrupt);
                 if self.may_compress {

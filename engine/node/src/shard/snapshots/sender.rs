@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::NodeId;
-use ringlite_replica::{Input, NodeAddress, SnapshotHead};
+use ringlite_replica::{Input, NodeAddress, SnapshotHead, SnapshotId};
 
 use super::{Departure, bytes_in, read_slice};
 use crate::shard::replica_handle::ReplicaHandle;
@@ -51,6 +51,8 @@ pub(in crate::shard) struct SnapshotSender {
     /// The rate limit of each snapshot.
     bytes_per_second: u64,
     sent: RefCell<BTreeMap<NodeId, Sent>>,
+    /// A snapshot that has been replaced may end after its successor has begun.
+    newest: RefCell<BTreeMap<NodeId, SnapshotId>>,
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
     peers: Rc<Peers>,
@@ -66,6 +68,7 @@ impl SnapshotSender {
         Rc::new(Self {
             bytes_per_second: bytes_per_second.max(1),
             sent: RefCell::default(),
+            newest: RefCell::default(),
             replica: replica.clone(),
             sql: Rc::clone(sql),
             peers: Rc::clone(peers),
@@ -86,10 +89,14 @@ impl SnapshotSender {
                 is_installed: false,
             });
         };
-        let sender = Rc::clone(self);
+        let (sender, id) = (Rc::clone(self), head.id);
+        self.newest.borrow_mut().insert(to, id);
         executor::spawn(async move {
             send(&sender, peer, head).await;
-            sender.sent.borrow_mut().remove(&to);
+            if sender.newest.borrow().get(&to) == Some(&id) {
+                sender.newest.borrow_mut().remove(&to);
+                sender.sent.borrow_mut().remove(&to);
+            }
         })
         .detach();
     }

@@ -110,9 +110,9 @@ pub(super) fn all(
     };
     let written = write();
     if written.is_err() {
-        writer.roll_back();
+        writer.forget_statement()?;
+        writer.roll_back()?;
     }
-    writer.forget_statement();
     written
 }
 
@@ -159,23 +159,22 @@ impl Writer<'_> {
     fn commit(&mut self) -> Result<()> {
         self.send()?;
         self.session.stop.check()?;
+        // The next transaction may be with another leader, which does not know it.
+        self.forget_statement()?;
         match self.is_nested {
             true => self.session.execute(&format!("RELEASE {SAVEPOINT}"))?,
-            false => {
-                // The next transaction may be with another leader, which does not know it.
-                self.forget_statement();
-                self.session.execute("COMMIT")?;
-            }
+            false => self.session.execute("COMMIT")?,
         }
         Ok(())
     }
 
-    fn roll_back(&mut self) {
+    fn roll_back(&mut self) -> std::result::Result<(), StatementError> {
         let session = &mut *self.session;
-        let mut undo = |verb| session.execute(&format!("{verb} {SAVEPOINT}")).is_ok();
-        if !(self.is_nested && undo("ROLLBACK TO") && undo("RELEASE")) {
+        let mut undo = |verb| has_succeeded(session.execute(&format!("{verb} {SAVEPOINT}")));
+        if !(self.is_nested && undo("ROLLBACK TO")? && undo("RELEASE")?) {
             session.roll_back();
         }
+        Ok(())
     }
 
     fn add(&mut self, line: u64, row: &mut Vec<Value>) -> Result<()> {
@@ -230,7 +229,7 @@ impl Writer<'_> {
         let (places, statement) = match self.prepared.take_if(|(known, _)| known == places) {
             Some(prepared) => prepared,
             None => {
-                self.forget_statement();
+                self.forget_statement()?;
                 let sql = format!("{}{places}", self.insert);
                 let statement = self.session.ask_once(|client| client.prepare(&sql))?;
                 (places.to_owned(), statement)
@@ -244,11 +243,22 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn forget_statement(&mut self) {
+    fn forget_statement(&mut self) -> std::result::Result<(), StatementError> {
         if let Some((_, statement)) = self.prepared.take() {
-            // If this fails, the session is lost, which the next request finds out.
-            drop(self.session.ask_once(|client| client.finalize(statement)));
+            has_succeeded(self.session.ask_once(|client| client.finalize(statement)))?;
         }
+        Ok(())
+    }
+}
+
+/// For a request whose failure does not matter, unless it reports the loss of the transaction. That
+/// is reported only once, and the caller's next statement would autocommit.
+fn has_succeeded(
+    result: std::result::Result<(), StatementError>,
+) -> std::result::Result<bool, StatementError> {
+    match result {
+        Err(loss @ StatementError::RolledBack(_)) => Err(loss),
+        result => Ok(result.is_ok()),
     }
 }
 

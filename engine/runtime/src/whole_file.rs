@@ -95,6 +95,8 @@ impl Drop for WholeFile {
 /// # Errors
 /// The problem, worded to follow the file name and a colon.
 pub fn reject_journal_or_wal(path: &Path) -> Result<(), String> {
+    // SQLite keeps them beside the target of a symbolic link.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let companion = |suffix: &str| {
         let mut name = path.as_os_str().to_owned();
         name.push(suffix);
@@ -124,6 +126,17 @@ pub fn reject_journal_or_wal(path: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wal_is_found_through_a_symbolic_link() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        std::fs::write(path("real.db"), "pages").unwrap();
+        std::os::unix::fs::symlink(path("real.db"), path("link.db")).unwrap();
+        assert_eq!(reject_journal_or_wal(&path("link.db")), Ok(()));
+        std::fs::write(path("real.db-wal"), "frames").unwrap();
+        assert!(reject_journal_or_wal(&path("link.db")).is_err());
+    }
 
     #[test]
     fn only_a_regular_file_is_replaced() {

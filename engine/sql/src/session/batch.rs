@@ -142,7 +142,7 @@ impl SqlSession {
                     self.abort()?;
                     return Err(error.into());
                 }
-                Err(Stop::Failed(error)) => StatementResult::Failed(error),
+                Err(Stop::Failed(error)) => StatementResult::Failed(self.connection.explain(error)),
             };
             let has_memory = count_failure(batch, &mut answer);
             (batch.progress.from, batch.progress.parameters_used) = (0, 0);

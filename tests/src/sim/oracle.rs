@@ -69,7 +69,7 @@ impl Oracle {
                 code: ffi::SQLITE_IOERR,
                 ..
             }
-        );
+        ) || error.to_string().contains("copies of it differ");
         if is_damage && self.files_rot {
             self.tally.count(Kind::DamageTold);
         }

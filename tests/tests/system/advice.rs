@@ -223,7 +223,7 @@ fn a_restore_ends_the_warning_about_corrupt_pages() {
 fn a_file_that_is_deleted_while_the_node_runs_can_still_be_saved() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
-    fs::remove_file(nodes.nodes[0].data.join("shard-0/databases/app")).unwrap();
+    fs::remove_dir_all(nodes.nodes[0].data.join("shard-0/databases")).unwrap();
     wait_for_warning(&nodes, 0, "was deleted, moved or replaced", true);
     for command in [&["backup"][..], &["restore", "--replace"]] {
         let mut run = Command::new(PROGRAM);

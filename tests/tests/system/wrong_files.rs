@@ -213,6 +213,14 @@ fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
     lead(&nodes, 2);
     add_rows(&nodes, "app");
     assert_rows(&nodes, 300);
+
+    wait_for_log(&nodes, 2, "in its directory `outvoted`", 1);
+    let outvoted = nodes.nodes[2].data.join("shard-0/outvoted");
+    let copy = outvoted.read_dir().unwrap().next().unwrap().unwrap();
+    let mut restore = Command::new(PROGRAM);
+    restore.args(["restore", "--replace", &nodes.nodes[2].address, "app"]);
+    assert!(restore.arg(copy.path()).status().unwrap().success());
+    assert_rows(&nodes, 100);
 }
 
 #[test]
@@ -279,9 +287,10 @@ fn a_leader_repairs_a_corrupt_page_that_it_sends_to_a_new_member() {
     write(&nodes, 0, &files);
     nodes.restart(0);
     lead(&nodes, 0);
-    nodes.join();
+    let new = nodes.join();
     wait_for_log(&nodes, 0, "the snapshot for", 1);
-    // The background scan would find the page only later.
-    assert!(nodes.words(0).contains("is corrupt"), "{}", nodes.words(0));
+    nodes.stop(new);
+    files[0][50_000] ^= 1;
+    assert!(read(&nodes, new, "app") == files, "the page is corrupt");
     wait_for_log(&nodes, 0, "corrupt pages replaced: 1", 1);
 }

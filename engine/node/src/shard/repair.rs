@@ -5,6 +5,7 @@
 //! blocking pool, concurrently with other work.
 
 mod lost_files;
+mod outvoted;
 mod scan;
 mod wrong_files;
 
@@ -62,6 +63,8 @@ pub(super) struct Repairs {
     backoff: Backoff,
     /// The databases with corrupt pages whose last repair has failed.
     unrepaired: RefCell<HashSet<DatabaseId>>,
+    /// The outvoted databases whose copies have been saved.
+    saved: RefCell<HashSet<DatabaseId>>,
     /// Whether the task that repairs wrong files is running.
     repairs_wrong_files: Cell<bool>,
     /// Its rate limit, which is that of snapshots.
@@ -85,6 +88,7 @@ impl Repairs {
         Rc::new(Self {
             backoff: Backoff::default(),
             unrepaired: RefCell::default(),
+            saved: RefCell::default(),
             repairs_wrong_files: Cell::new(false),
             bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),

@@ -26,6 +26,8 @@ pub(crate) struct DatabaseState {
     pub(super) status: FileStatus,
     /// See [`DatabaseFile::is_incomplete`](crate::DatabaseFile::is_incomplete).
     pub(super) is_incomplete: bool,
+    /// See [`WrongFile::is_outvoted`](crate::WrongFile::is_outvoted).
+    pub(super) is_outvoted: bool,
     pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
@@ -332,6 +334,7 @@ impl Catalogue {
                 made_from,
                 status,
                 is_incomplete: false,
+                is_outvoted: false,
                 digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,

@@ -48,6 +48,9 @@ pub struct WrongFile {
     pub is_vouched_for: bool,
     /// Whether the log has changes for it that are not in the file.
     pub has_pending_changes: bool,
+    /// Whether it counted as right until the voters agreed on a digest. Their majority may be the
+    /// ones who are wrong.
+    pub is_outvoted: bool,
 }
 
 /// A database's digest according to the log, from each index on at which it changes. It is `None`
@@ -111,6 +114,8 @@ impl Databases {
             self.checkpoints.is_unrecorded |= state.is_wrong() || state.is_incomplete;
             state.is_incomplete = false;
         }
+        let was_right = state.is_outvoted || state.status == FileStatus::Right;
+        state.is_outvoted = was_right && status != FileStatus::Right;
         state.status = status;
     }
 
@@ -210,6 +215,7 @@ impl Catalogue {
             commit_point: state.committed,
             has_digest: state.digests.newest().is_some(),
             is_vouched_for,
+            is_outvoted: state.is_outvoted,
             has_pending_changes: !state.file.is_clean(),
         })
     }

@@ -58,7 +58,8 @@ impl Health {
                     "{prefix}node {node} has a missing or wrong database file, which its log \
                      names. It does not lead until it has fetched the file from another member. \
                      If that does not happen, check that the others run and are upgraded, and \
-                     that this disk has space"
+                     that this disk has space. If most voters lost the file before their upgrade, \
+                     replace one of them"
                 )
             });
             shards.set_warnings(&format!("{prefix}files"), Vec::from_iter(warning));

@@ -3,8 +3,11 @@
 //! The node keeps using the open file, whose data ends with the process. Until then an operator can
 //! still save it.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ringlite_runtime::executor;
 use ringlite_vfs::Database;
@@ -14,14 +17,20 @@ use super::Repairs;
 const INTERVAL: Duration = Duration::from_secs(3);
 
 impl Repairs {
-    /// Examines the files only when their directory has changed, since there may be thousands.
+    /// Examines the files only when their directory has changed, since there may be thousands. It
+    /// also keeps the warning about [outvoted](super::outvoted) copies current.
     pub(in crate::shard) async fn watch_for_lost_files(self: Rc<Self>) {
         let directory = self.sql.borrow().directory().to_owned();
         let (mut last_change, mut suspects, mut lost) = (None, Vec::new(), Vec::new());
+        let mut had_copies = false;
         while !self.halt.is_raised() {
             executor::sleep(INTERVAL).await;
-            let path = directory.clone();
-            let change = executor::unblock(move || path.metadata().ok()?.modified().ok()).await;
+            let (path, outvoted) = (directory.clone(), self.outvoted_directory());
+            let examine = move || (changed_at(&path), has_files(&outvoted));
+            let (change, has_copies) = executor::unblock(examine).await;
+            if std::mem::replace(&mut had_copies, has_copies) != has_copies {
+                self.report_outvoted(has_copies);
+            }
             if last_change.replace(change) == Some(change) && suspects.is_empty() {
                 continue;
             }
@@ -59,12 +68,25 @@ impl Repairs {
             warn!("{prefix}the files of these databases were deleted or replaced: {names:?}");
             format!(
                 "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
-                 which its log names, and loses it when it stops: first save that database with \
-                 `ringlite backup`. If another member has the file, restart this node, or replace \
-                 it if the format level is below 10. Otherwise load the backup with `ringlite \
+                 and loses it when it stops. First save every database that its log names with \
+                 `ringlite backup`. If another member has the files, restart this node, or replace \
+                 it if the format level is below 10. Otherwise load the backups with `ringlite \
                  restore --replace`"
             )
         });
         (self.shards).set_warnings(&format!("{prefix}lost files"), Vec::from_iter(warning));
     }
+}
+
+/// When the directory of the databases has last changed. A missing one is created again, so that
+/// a restore can replace the lost files.
+fn changed_at(directory: &Path) -> Option<SystemTime> {
+    if !directory.exists() {
+        DirBuilder::new().mode(0o700).create(directory).ok()?;
+    }
+    directory.metadata().ok()?.modified().ok()
+}
+
+fn has_files(directory: &Path) -> bool {
+    (directory.read_dir()).is_ok_and(|mut files| files.next().is_some())
 }

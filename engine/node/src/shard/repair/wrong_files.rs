@@ -58,6 +58,7 @@ impl Repairs {
     /// Opens a file if another member can supply it, and reserves its space. Otherwise the log
     /// could take that, and might not be compacted before the repair has ended.
     async fn prepare_wrong_file(&self, id: DatabaseId) -> Result<Database> {
+        self.save_if_outvoted(id).await?;
         let (_, right) = self.right_checksums(id, u32::MAX).await?;
         let database = self.open_wrong_file(id)?;
         let file = database.clone();

@@ -41,6 +41,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A transfer that has made no progress for this long is aborted, so that it no longer prevents log
 /// compaction.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a transfer waits for the repair of a corrupt page.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The reasons why a snapshot is cancelled.
 const CANCELLED: &str =
@@ -113,6 +115,7 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
         wire_bytes: 0,
         furthest: Position::default(),
         progressed_at: Instant::now(),
+        awaited: None,
     };
     let (id, base) = (transfer.head.id, transfer.head.base.index);
     match transfer.head.overwrites {
@@ -172,6 +175,8 @@ struct Transfer<'a> {
     /// again is not progress, since its disk may fail at the same position each time.
     furthest: Position,
     progressed_at: Instant,
+    /// The last file whose repair it has waited for.
+    awaited: Option<u32>,
 }
 
 /// One connection of a snapshot, which may take several.
@@ -264,12 +269,12 @@ impl Transfer<'_> {
     }
 
     /// Sends the rest of a file, wherever its end is by then. Returns the frame that ends it.
-    /// `pages` is the database, if this is the file of its pages.
+    /// `database` is given if this is the file of its pages.
     async fn send_file(
         &mut self,
         connection: &mut SnapshotConnection,
         file: File,
-        pages: Option<Database>,
+        database: Option<Database>,
     ) -> Result<Vec<u8>> {
         let file = Arc::new(file);
         loop {
@@ -284,7 +289,7 @@ impl Transfer<'_> {
             };
             slice.may_compress = self.sender.bytes_per_second <= COMPRESSED_RATE_MAX
                 || SocketState::of(connection.stream.as_fd()).is_ok_and(|it| it.is_slow());
-            let (at, file, pages) = (slice.at, Arc::clone(&file), pages.clone());
+            let (at, file, pages) = (slice.at, Arc::clone(&file), database.clone());
             // A checkpoint may write concurrently. The log has every page that it tears or updates.
             let encoded = executor::unblock(move || {
                 let read = read_slice(&file, at.offset, slice.bytes)?;
@@ -293,6 +298,9 @@ impl Transfer<'_> {
             });
             let encoded = encoded.await;
             let (frame, bytes) = encoded.inspect_err(|error| self.report_unreadable(at, error))?;
+            if let Some(database) = &database {
+                self.await_repair(at, database).await?;
+            }
             if bytes == 0 {
                 return Ok(frame);
             }
@@ -301,6 +309,19 @@ impl Transfer<'_> {
             connection.stream.write_all(&frame).await?;
             self.count(at, bytes, frame.len());
         }
+    }
+
+    /// Once for each file with a corrupt page: waits for its repair, and fails, so that the next
+    /// attempt reads the page again. If the repair takes longer, the member gets the corrupt page.
+    async fn await_repair(&mut self, at: Position, database: &Database) -> Result<()> {
+        if database.damage().is_none() || self.awaited.replace(at.file) == Some(at.file) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + REPAIR_WAIT_MAX;
+        while database.damage().is_some() && Instant::now() < deadline {
+            executor::sleep(RECONNECT_AFTER).await;
+        }
+        Err(aborted("a corrupt page is being repaired".into()))
     }
 
     /// Counts a chunk towards the reported progress and the rate limit.

@@ -28,7 +28,7 @@ use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::Value;
 use rustyline::error::ReadlineError;
 use session::Printed;
-pub(crate) use session::{Session, StatementError, Stop};
+pub(crate) use session::{Session, StatementError, Stop, unless_rolled_back};
 
 use super::output::{Format, report};
 use super::{Nodes, tls};

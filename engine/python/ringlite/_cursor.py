@@ -1,6 +1,7 @@
 """Cursors, as specified by PEP 249."""
 
 import functools
+import contextlib
 import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -131,9 +132,11 @@ class Cursor:
                         self._rows = iter(rows)
                         self._rowcount = len(rows) if statement.changes_rows else -1
                 except BaseException:
-                    # A signal's handler can raise after a BEGIN has succeeded.
-                    if may_begin and session.in_transaction():
-                        session.rollback()
+                    # A signal's handler can raise after a BEGIN has succeeded. It may also have
+                    # closed the connection.
+                    with contextlib.suppress(ProgrammingError):
+                        if may_begin and session.in_transaction():
+                            session.rollback()
                     raise
             if statement.inserts:
                 self._lastrowid = rowid

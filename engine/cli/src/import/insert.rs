@@ -8,7 +8,7 @@ use super::options::Options;
 use super::source::Source;
 use super::target::Target;
 use super::{ImportError, Result, Rows};
-use crate::shell::{Session, StatementError};
+use crate::shell::{Session, StatementError, unless_rolled_back};
 
 /// A statement has so many values, or so many bytes of them. More would hold a node's core for
 /// longer, and be no faster.
@@ -170,8 +170,8 @@ impl Writer<'_> {
 
     fn roll_back(&mut self) -> std::result::Result<(), StatementError> {
         let session = &mut *self.session;
-        let mut undo = |verb| has_succeeded(session.execute(&format!("{verb} {SAVEPOINT}")));
-        if !(self.is_nested && undo("ROLLBACK TO")? && undo("RELEASE")?) {
+        let mut undo = |verb| unless_rolled_back(session.execute(&format!("{verb} {SAVEPOINT}")));
+        if !(self.is_nested && undo("ROLLBACK TO")?.is_some() && undo("RELEASE")?.is_some()) {
             session.roll_back();
         }
         Ok(())
@@ -245,20 +245,9 @@ impl Writer<'_> {
 
     fn forget_statement(&mut self) -> std::result::Result<(), StatementError> {
         if let Some((_, statement)) = self.prepared.take() {
-            has_succeeded(self.session.ask_once(|client| client.finalize(statement)))?;
+            unless_rolled_back(self.session.ask_once(|client| client.finalize(statement)))?;
         }
         Ok(())
-    }
-}
-
-/// For a request whose failure does not matter, unless it reports the loss of the transaction. That
-/// is reported only once, and the caller's next statement would autocommit.
-fn has_succeeded(
-    result: std::result::Result<(), StatementError>,
-) -> std::result::Result<bool, StatementError> {
-    match result {
-        Err(loss @ StatementError::RolledBack(_)) => Err(loss),
-        result => Ok(result.is_ok()),
     }
 }
 

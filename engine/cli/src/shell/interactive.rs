@@ -19,7 +19,7 @@ use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history
 use super::{
     Shell, ShellError, command,
     editor::Assistant,
-    session::{Printed, Session, StatementError},
+    session::{Printed, Session, StatementError, unless_rolled_back},
 };
 use crate::{output::report, rows, tell};
 
@@ -157,22 +157,23 @@ fn run_statement(shell: &mut Shell, sql: &str) -> Result<(), StatementError> {
     let started = Instant::now();
     let printed = shell.run_statement(sql)?;
     let elapsed = (shell.has_timer != Some(false)).then(|| started.elapsed());
-    let changes = changes(&mut shell.session, sql);
+    let changes = changes(&mut shell.session, sql)?;
     tell(format_args!("{}", summary(printed, changes, elapsed)));
     Ok(())
 }
 
 /// How many rows the statement has changed that has just run, if it is of a kind that does.
-fn changes(session: &mut Session, sql: &str) -> Option<u64> {
-    let kind = StatementText::new(sql).ok()?.kind();
-    if !matches!(kind, StatementKind::Insert | StatementKind::Change) {
-        return None;
+fn changes(session: &mut Session, sql: &str) -> Result<Option<u64>, StatementError> {
+    let kind = StatementText::new(sql).map(|text| text.kind());
+    if !matches!(kind, Ok(StatementKind::Insert | StatementKind::Change)) {
+        return Ok(None);
     }
     let answer = session.ask_once(|client| client.query("SELECT changes()", &[]));
-    match answer.ok()?.rows.concat().as_slice() {
-        [Value::Integer(count)] => u64::try_from(*count).ok(),
+    let values = unless_rolled_back(answer)?.map(|batch| batch.rows.concat());
+    Ok(match values.as_deref() {
+        Some([Value::Integer(count)]) => u64::try_from(*count).ok(),
         _ => None,
-    }
+    })
 }
 
 fn summary(printed: Printed, changes: Option<u64>, elapsed: Option<Duration>) -> String {

@@ -198,10 +198,12 @@ impl Run<'_> {
                 return Ok(());
             };
             let undo = format!("ROLLBACK TO {SAVEPOINT}; RELEASE {SAVEPOINT}");
-            let is_undone = session.in_transaction()
-                && session
-                    .ask_once(|client| client.execute(&undo, &[]))
-                    .is_ok();
+            let undone = (session.in_transaction())
+                .then(|| session.ask_once(|client| client.execute(&undo, &[])));
+            let (is_undone, error) = match undone {
+                Some(Err(loss @ StatementError::RolledBack(_))) => (false, loss),
+                undone => (matches!(undone, Some(Ok(_))), error),
+            };
             if !is_undone || !error.is_of_statement() {
                 let which = format!("one of {} statements from {first}", inserts.len());
                 return Err(self.failure(*line, &which, error));

@@ -307,6 +307,17 @@ impl StatementError {
     }
 }
 
+/// For a request whose failure does not matter, unless it reports the loss of the transaction. That
+/// is reported only once, and the user's next statement would autocommit.
+pub(crate) fn unless_rolled_back<T>(
+    result: Result<T, StatementError>,
+) -> Result<Option<T>, StatementError> {
+    match result {
+        Err(loss @ StatementError::RolledBack(_)) => Err(loss),
+        result => Ok(result.ok()),
+    }
+}
+
 fn is_interrupt(error: &ClientError) -> bool {
     let interrupted = rusqlite::ffi::SQLITE_INTERRUPT as u64;
     matches!(error, ClientError::Failure { code, .. } if *code == interrupted)

@@ -29,6 +29,9 @@ const RESTART_WAIT: Duration = Duration::from_micros(500);
 impl Sql {
     /// Performs an effect of the replica. Returns the input that reports its result, if any.
     pub fn perform(&mut self, effect: DatabaseEffect) -> Result<Option<Input>, VfsError> {
+        if matches!(effect, DatabaseEffect::FinishRestore { .. }) {
+            self.restore_directory()?;
+        }
         match effect {
             DatabaseEffect::CloseSession { session } => self.close_session(session),
             DatabaseEffect::SetWritable(writable) => self.set_writable(writable),
@@ -91,6 +94,17 @@ impl Sql {
         Ok(None)
     }
 
+    /// Creates the directory again if an operator has removed it while the node runs.
+    fn restore_directory(&self) -> Result<(), VfsError> {
+        match (
+            std::fs::create_dir(&self.directory),
+            self.directory.parent(),
+        ) {
+            (Ok(()), Some(parent)) => super::sync_directory(parent),
+            _ => Ok(()),
+        }
+    }
+
     fn compute_digest(
         &self,
         id: DatabaseId,
@@ -123,6 +137,7 @@ impl Sql {
         name: &str,
         page_size: PageSize,
     ) -> Result<Input, VfsError> {
+        self.restore_directory()?;
         // An existing file is from before a restart, and the log has all that has happened since.
         self.vfs.remove(name)?;
         let page_one = ringlite_vfs::first_page(page_size);

@@ -396,13 +396,17 @@ impl Cluster {
         let sound = self.sound();
         self.settle("agreement", |cluster| {
             let first = status(cluster, sound[0]).commit;
-            sound.iter().all(|at| {
-                let status = status(cluster, *at);
-                // The commit of a client that has given up may still be in flight.
-                cluster.nodes[*at].running().pending.is_empty()
-                    && (status.commit, status.applied, status.last) == (first, first, first)
-            })
+            cluster.has_dispute_over_corruption()
+                || sound.iter().all(|at| {
+                    let status = status(cluster, *at);
+                    // The commit of a client that has given up may still be in flight.
+                    cluster.nodes[*at].running().pending.is_empty()
+                        && (status.commit, status.applied, status.last) == (first, first, first)
+                })
         });
+        if self.has_dispute_over_corruption() {
+            return;
+        }
         let applied = status(self, sound[0]).applied;
         let names = status(self, sound[0]).databases;
         for name in names {

@@ -177,6 +177,14 @@ impl Cluster {
         }
     }
 
+    /// Whether flipped bits have made the copies of a database without a digest differ. No member
+    /// then gets a snapshot until an operator has decided.
+    pub(super) fn has_dispute_over_corruption(&self) -> bool {
+        let leader = self.leader().and_then(|at| self.nodes[at].process.as_ref());
+        self.oracle.files_rot
+            && leader.is_some_and(|leader| !leader.replica().disputed_databases().is_empty())
+    }
+
     /// The nodes that have found a wrong file, and have not repaired it yet.
     pub(super) fn with_wrong_files(&self) -> Vec<usize> {
         let has_one = |at: &usize| {

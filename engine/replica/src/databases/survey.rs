@@ -138,17 +138,18 @@ impl Databases {
         let differs = (surveys.polls.get(&id)).is_some_and(|poll| poll.differs(context));
         match surveys.undecided.get(&id) {
             Some(undecided) if undecided.has_differing_copies => Dispute::Found,
-            None if !surveys.is_first_leader => Dispute::Possible,
-            _ if differs => Dispute::Possible,
+            _ if differs || !surveys.is_first_leader => Dispute::Possible,
             _ => Dispute::None,
         }
     }
 
     /// Whether a snapshot could replace a right copy with a wrong one, and so decide a dispute.
-    /// A leader that does not serve yet holds no surveys, and may need a snapshot for its quorum.
+    /// A leader that does not serve yet, or cannot commit its survey, may need one for its quorum.
     pub(super) fn has_dispute(&self, context: &Context) -> bool {
         let is_disputed = |(id, _)| self.dispute_of(context, id) != Dispute::None;
-        context.serving && self.catalogue.iter().any(is_disputed)
+        let surveys = &self.surveys;
+        let is_stuck = context.raft.commit() < surveys.index && context.now >= surveys.ends_at;
+        context.serving && !is_stuck && self.catalogue.iter().any(is_disputed)
     }
 }
 
@@ -258,8 +259,10 @@ impl Surveys {
         for (id, poll) in std::mem::take(&mut self.polls) {
             let before = self.undecided.get(&id);
             let pause_ticks = before.map_or(context.election_ticks(), |it| it.pause_ticks * 2);
-            let has_differing_copies =
-                poll.differs(context) || before.is_some_and(|it| it.has_differing_copies);
+            // Voters that never report have lost their files.
+            let lacks_copies = !self.is_first_leader && pause_ticks >= DISPUTE_PAUSE_TICKS_MAX;
+            let has_differed = before.is_some_and(|it| it.has_differing_copies);
+            let has_differing_copies = poll.differs(context) || has_differed || lacks_copies;
             let pause_ticks = pause_ticks.min(match has_differing_copies {
                 true => DISPUTE_PAUSE_TICKS_MAX,
                 false => PAUSE_TICKS_MAX,

@@ -44,8 +44,9 @@ impl Recovered {
                 ffi::SQLITE_READONLY,
                 format!(
                     "node {} rejects writes, because `ringlite recover` has made node {member} a \
-                     separate cluster: start node {0} with an empty data directory and --join. To \
-                     keep both clusters instead, remove node {member} from this one",
+                     separate cluster: save any rows that only node {0} has, and start it with an \
+                     empty data directory and --join. To keep both clusters instead, remove node \
+                     {member} from this one",
                     context.raft.id().0
                 ),
             )),

@@ -191,8 +191,8 @@ fn refusal(file: &WrongFile) -> String {
             let remedy = match file.has_pending_changes {
                 true => "If only the checksums are wrong, remove them".to_owned(),
                 false => format!(
-                    "If {name} passes SQLite's integrity_check, and you accept the loss of the \
-                     changes that it lacks, remove {name}.sum"
+                    "If {name} is not empty and passes SQLite's integrity_check, and you accept \
+                     the loss of the changes that it lacks, remove {name}.sum"
                 ),
             };
             format!(

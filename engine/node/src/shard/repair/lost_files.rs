@@ -3,16 +3,14 @@
 //! The node keeps using the open file, whose data ends with the process. Until then an operator can
 //! still save it.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use ringlite_runtime::executor;
 use ringlite_vfs::Database;
 
 use super::Repairs;
+use super::outvoted::has_copies;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -26,10 +24,13 @@ impl Repairs {
         while !self.halt.is_raised() {
             executor::sleep(INTERVAL).await;
             let (path, outvoted) = (directory.clone(), self.outvoted_directory());
-            let examine = move || (changed_at(&path), has_files(&outvoted));
-            let (change, has_copies) = executor::unblock(examine).await;
-            if std::mem::replace(&mut had_copies, has_copies) != has_copies {
-                self.report_outvoted(has_copies);
+            let examine = move || {
+                let change = path.metadata().and_then(|it| it.modified());
+                (change.ok(), has_copies(&outvoted))
+            };
+            let (change, is_kept) = executor::unblock(examine).await;
+            if std::mem::replace(&mut had_copies, is_kept) != is_kept {
+                self.report_outvoted(is_kept);
             }
             if last_change.replace(change) == Some(change) && suspects.is_empty() {
                 continue;
@@ -71,22 +72,9 @@ impl Repairs {
                  and loses it when it stops. First save every database that its log names with \
                  `ringlite backup`. If another member has the files, restart this node, or replace \
                  it if the format level is below 10. Otherwise load the backups with `ringlite \
-                 restore --replace`"
+                 restore --replace`, or into a new node if the whole directory is gone"
             )
         });
         (self.shards).set_warnings(&format!("{prefix}lost files"), Vec::from_iter(warning));
     }
-}
-
-/// When the directory of the databases has last changed. A missing one is created again, so that
-/// a restore can replace the lost files.
-fn changed_at(directory: &Path) -> Option<SystemTime> {
-    if !directory.exists() {
-        DirBuilder::new().mode(0o700).create(directory).ok()?;
-    }
-    directory.metadata().ok()?.modified().ok()
-}
-
-fn has_files(directory: &Path) -> bool {
-    (directory.read_dir()).is_ok_and(|mut files| files.next().is_some())
 }

@@ -3,14 +3,14 @@
 //! Data from before format level 10 has no digest, so a majority decides which copy is right. If
 //! an operator has spoilt most copies in the same way, the outvoted one is the only good one.
 
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite_replica::{DatabaseId, Result};
 use ringlite_runtime::executor;
 use ringlite_runtime::whole_file::WholeFile;
-use ringlite_vfs::{Pin, VfsError};
 
 use super::{Repairs, failed};
 
@@ -23,19 +23,19 @@ impl Repairs {
     pub(super) async fn save_if_outvoted(&self, id: DatabaseId) -> Result<()> {
         let file = self.replica.with(|replica| replica.wrong_file(id));
         let outvoted = file.filter(|it| it.is_outvoted && !self.saved.borrow().contains(&id));
-        let Some(at) = outvoted.and_then(|file| file.commit_point) else {
+        let Some(file) = outvoted else {
             return Ok(());
         };
-        let pin = self.sql.borrow().database(id)?.pin(&at);
-        let pin = pin.map_err(|error| failed(&error.to_string()))?;
-        let name = format!("{}.{}", pin.database().name(), id.0.0);
-        let path = self.outvoted_directory().join(name);
-        let shown = path.display().to_string();
-        let saved = executor::unblock_write(move || save(&pin, &path)).await;
-        saved.map_err(|error| failed(&format!("cannot first save it as {shown}: {error}")))?;
-        warn!(
-            "this node's copy of a database differed from the majority's, and is kept as {shown}"
-        );
+        let source = self.sql.borrow().directory().join(&file.name);
+        let path = (self.outvoted_directory()).join(format!("{}.{}", file.name, id.0.0));
+        let (name, shown) = (file.name, path.display().to_string());
+        match executor::unblock_write(move || save(&source, &path)).await {
+            Ok(()) => warn!("database {name} differed from the majority's, and is kept as {shown}"),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                return Err(failed(&format!("cannot first save it as {shown}: {error}")));
+            }
+            Err(error) => warn!("cannot keep the outvoted database {name} as {shown}: {error}"),
+        }
         self.saved.borrow_mut().insert(id);
         Ok(())
     }
@@ -53,33 +53,26 @@ impl Repairs {
     }
 }
 
-/// Writes the pinned state as a plain SQLite file, with zeros for corrupt pages. An earlier copy
-/// stays, since the file may be partly repaired by now.
-fn save(pin: &Pin, path: &Path) -> io::Result<()> {
-    let (database, directory) = (pin.database(), path.parent().unwrap_or(path));
+/// Whether the directory has a complete copy.
+pub(super) fn has_copies(directory: &Path) -> bool {
+    let mut files = directory.read_dir().into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|it| it != "partial"))
+}
+
+/// Copies the file as of its last checkpoint, since its WAL may have pages of the majority's copy.
+/// An earlier copy stays, because the file may be partly repaired by now.
+fn save(source: &Path, path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
+    let directory = path.parent().unwrap_or(path);
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true).mode(0o700).create(directory)?;
-    let page_bytes = u64::from(database.page_size().bytes());
-    let bytes = u64::from(pin.at().page_count()) * page_bytes;
-    let space = rustix::fs::statvfs(directory)?;
-    if bytes > space.f_bavail.saturating_mul(space.f_frsize) {
+    let (mut source, space) = (File::open(source)?, rustix::fs::statvfs(directory)?);
+    if source.metadata()?.len() > space.f_bavail.saturating_mul(space.f_frsize) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     let copy = WholeFile::create(path)?;
-    copy.file().set_len(bytes)?;
-    let past = database.past_state(pin.at()).map_err(io::Error::other)?;
-    for before in 0..past.page_count() {
-        let mut written = Ok(());
-        let read = database.read_page_range_at(&past, before + 1..before + 2, &mut |_, page| {
-            written = (copy.file()).write_all_at(page, u64::from(before) * page_bytes);
-        });
-        match read {
-            Ok(()) | Err(VfsError::DamagedPage { .. }) => written?,
-            Err(error) => return Err(io::Error::other(error)),
-        }
-    }
+    io::copy(&mut source, &mut copy.file())?;
     copy.finish()
 }

@@ -6,7 +6,7 @@
 //! hashing and compression run on the blocking pool.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{ErrorKind, Result};
 use std::os::fd::AsFd as _;
@@ -115,7 +115,7 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
         wire_bytes: 0,
         furthest: Position::default(),
         progressed_at: Instant::now(),
-        awaited: None,
+        awaited: BTreeSet::new(),
     };
     let (id, base) = (transfer.head.id, transfer.head.base.index);
     match transfer.head.overwrites {
@@ -175,8 +175,8 @@ struct Transfer<'a> {
     /// again is not progress, since its disk may fail at the same position each time.
     furthest: Position,
     progressed_at: Instant,
-    /// The last file whose repair it has waited for.
-    awaited: Option<u32>,
+    /// The files whose repair it has waited for.
+    awaited: BTreeSet<u32>,
 }
 
 /// One connection of a snapshot, which may take several.
@@ -314,13 +314,14 @@ impl Transfer<'_> {
     /// Once for each file with a corrupt page: waits for its repair, and fails, so that the next
     /// attempt reads the page again. If the repair takes longer, the member gets the corrupt page.
     async fn await_repair(&mut self, at: Position, database: &Database) -> Result<()> {
-        if database.damage().is_none() || self.awaited.replace(at.file) == Some(at.file) {
+        if database.damage().is_none() || !self.awaited.insert(at.file) {
             return Ok(());
         }
-        let deadline = Instant::now() + REPAIR_WAIT_MAX;
-        while database.damage().is_some() && Instant::now() < deadline {
+        let begun = Instant::now();
+        while database.damage().is_some() && begun.elapsed() < REPAIR_WAIT_MAX {
             executor::sleep(RECONNECT_AFTER).await;
         }
+        self.progressed_at += begun.elapsed();
         Err(aborted("a corrupt page is being repaired".into()))
     }
 

@@ -49,6 +49,11 @@ pub trait Snapshot {
         sql: &str,
         take: &mut dyn FnMut(&RowBatch) -> io::Result<()>,
     ) -> Result<(), Self::Error>;
+
+    /// Whether the snapshot is gone after this error, so that the dump cannot continue.
+    fn is_lost(_error: &Self::Error) -> bool {
+        false
+    }
 }
 
 /// Writes a database to `out`: the tables that match a LIKE pattern, or all if there is none.
@@ -167,7 +172,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
                 sql: sql.to_owned(),
                 is_virtual,
                 module: is_virtual.then(|| Module::of(sql)).flatten(),
-                is_bare: is_virtual && !self.can_be_made(name, sql),
+                is_bare: is_virtual && !self.can_be_made(name, sql)?,
             });
         }
         Ok(tables)
@@ -175,11 +180,11 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
 
     /// Whether the statement and the rows of a virtual table make it again. A question that fails
     /// says no: its module is missing, or its content does not fit.
-    fn can_be_made(&mut self, name: &str, sql: &str) -> bool {
+    fn can_be_made(&mut self, name: &str, sql: &str) -> Result<bool, S::Error> {
         let table = quoted(name);
         let question = match (Module::of(sql).map(Module::content), sizes(name, sql)) {
-            (Some(Content::None), _) => return false,
-            _ if is_of_extension(sql) => return false,
+            (Some(Content::None), _) => return Ok(false),
+            _ if is_of_extension(sql) => return Ok(false),
             // It may know only some rows of its content.
             (Some(Content::External), Some(sizes)) => format!(
                 "SELECT 1 WHERE (SELECT count(*) FROM {table}) = (SELECT count(*) FROM {})",
@@ -187,9 +192,10 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
             ),
             _ => format!("PRAGMA table_xinfo({table})"),
         };
-        self.from
-            .query(&question)
-            .is_ok_and(|answer| !answer.rows.is_empty())
+        match self.from.query(&question) {
+            Err(error) if S::is_lost(&error) => Err(error),
+            answer => Ok(answer.is_ok_and(|answer| !answer.rows.is_empty())),
+        }
     }
 
     fn table(&mut self, table: &Table) -> Result<(), S::Error> {

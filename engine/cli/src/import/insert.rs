@@ -110,8 +110,9 @@ pub(super) fn all(
     };
     let written = write();
     if written.is_err() {
-        writer.forget_statement()?;
-        writer.roll_back()?;
+        // In this order, because a FINALIZE succeeds even after the leader has rolled back.
+        let rolled_back = writer.roll_back();
+        rolled_back.and(writer.forget_statement())?;
     }
     written
 }

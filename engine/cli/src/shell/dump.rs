@@ -21,7 +21,10 @@ pub(super) fn dump(
     let dumped = dump::dump(session, patterns, out);
     let release = format!("RELEASE {SAVEPOINT}");
     let released = session.ask_once(|client| client.execute(&release, &[]));
-    dumped.and(released.map(drop))
+    match released {
+        Err(loss @ StatementError::RolledBack(_)) => Err(loss),
+        released => dumped.and(released.map(drop)),
+    }
 }
 
 impl From<io::Error> for StatementError {
@@ -32,6 +35,10 @@ impl From<io::Error> for StatementError {
 
 impl Snapshot for Session {
     type Error = StatementError;
+
+    fn is_lost(error: &StatementError) -> bool {
+        !error.is_of_statement()
+    }
 
     fn query(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
         self.ask_once(|client| client.query(sql, &[]))

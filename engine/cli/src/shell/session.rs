@@ -197,7 +197,9 @@ impl Session {
                     })
                 }
             });
-            written.map_err(StatementError::Output)?;
+            if !matches!(ran, Err(RequestFailure::RolledBack(_))) {
+                written.map_err(StatementError::Output)?;
+            }
             let has_columns = printer.has_started();
             let row_count = printer.row_count();
             let error = match ran {
@@ -208,7 +210,7 @@ impl Session {
                     });
                 }
                 Err(RequestFailure::NotExecuted(error)) => error,
-                Err(RequestFailure::Failed(error) | RequestFailure::RolledBack(error))
+                Err(RequestFailure::Failed(error))
                     if has_columns && is_interrupt(&error) && may_return_written(sql) =>
                 {
                     return Err(StatementError::InterruptedWithinRows);

@@ -146,7 +146,8 @@ impl Databases {
     /// Whether a snapshot could replace a right copy with a wrong one, and so decide a dispute.
     /// A leader that does not serve yet, or cannot commit its survey, may need one for its quorum.
     pub(super) fn has_dispute(&self, context: &Context) -> bool {
-        let is_disputed = |(id, _)| self.dispute_of(context, id) != Dispute::None;
+        let is_disputed =
+            |(id, _)| self.catalogue.is_live(id) && self.dispute_of(context, id) != Dispute::None;
         let surveys = &self.surveys;
         let is_stuck = context.raft.commit() < surveys.index && context.now >= surveys.ends_at;
         context.serving && !is_stuck && self.catalogue.iter().any(is_disputed)
@@ -220,7 +221,12 @@ impl Surveys {
             return;
         };
         self.index = index;
-        self.ends_at = context.now + WAIT_TIMEOUTS * context.election_ticks();
+        // Reports that were too slow for the last survey get more time.
+        let pauses = lacking.iter().filter_map(|(id, _)| self.undecided.get(id));
+        let extra_ticks = pauses.map(|it| it.pause_ticks).max().unwrap_or(0);
+        self.ends_at = context.now
+            + WAIT_TIMEOUTS * context.election_ticks()
+            + extra_ticks.min(DISPUTE_PAUSE_TICKS_MAX);
         for (database, state) in lacking {
             self.polls.insert(database, Poll::default());
             let (at, survey) = (state.logged(), Some(index));
@@ -258,7 +264,12 @@ impl Surveys {
     fn postpone_rest(&mut self, context: &Context) {
         for (id, poll) in std::mem::take(&mut self.polls) {
             let before = self.undecided.get(&id);
-            let pause_ticks = before.map_or(context.election_ticks(), |it| it.pause_ticks * 2);
+            // Members report only once the request is committed.
+            let was_committed = context.raft.commit() >= self.index;
+            let doubled = before
+                .filter(|_| was_committed)
+                .map(|it| it.pause_ticks * 2);
+            let pause_ticks = doubled.unwrap_or(context.election_ticks());
             // Voters that never report have lost their files.
             let lacks_copies = !self.is_first_leader && pause_ticks >= DISPUTE_PAUSE_TICKS_MAX;
             let has_differed = before.is_some_and(|it| it.has_differing_copies);

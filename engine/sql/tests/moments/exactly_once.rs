@@ -101,6 +101,7 @@ impl Scene {
         self.node.handle_inputs([deposed]);
         self.node.on_workers.clear();
         self.node.win();
+        super::surveys::agree(&mut self.node);
     }
 
     /// Runs a script on a worker until its first commit is in the log, and fails over.

@@ -37,6 +37,20 @@ fn reported(node: &mut TestNode, from: u64, report: DigestReport) {
     node.handle_inputs([receive(from, report.encode()), Input::Tick]);
 }
 
+/// Lets a new leader survey the copies, and node 2 report the same digest.
+pub(super) fn agree(node: &mut TestNode) {
+    node.wait(1);
+    node.commit_all();
+    let database = node.replica().find_database("app").unwrap();
+    let report = DigestReport {
+        index: node.last(),
+        database,
+        digest: digest_of(node, database),
+    };
+    reported(node, 2, report);
+    node.commit_all();
+}
+
 fn differing(report: DigestReport, by: u64) -> DigestReport {
     let digest = report.digest + ContentDigest(by);
     DigestReport { digest, ..report }
@@ -79,4 +93,17 @@ fn without_a_majority_every_copy_stays_and_the_leader_warns() {
     assert_eq!(node.replica().disputed_databases(), ["app"]);
     assert_eq!(node.replica().logged_digest(report.database), None);
     assert!(node.replica().wrong_files().is_empty());
+}
+
+#[test]
+fn a_later_leader_holds_writes_until_a_majority_agrees() {
+    let (mut node, ..) = surveying();
+    let deposed = node.deposed();
+    node.handle_inputs([deposed]);
+    node.win();
+    let (session, rows) = (node.open(2), node.rows());
+    node.execute(session, "INSERT INTO t VALUES (1, 'held')");
+    assert_eq!(node.rows(), rows);
+    agree(&mut node);
+    assert_eq!(node.rows(), rows + 1);
 }

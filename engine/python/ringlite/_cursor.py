@@ -1,7 +1,7 @@
 """Cursors, as specified by PEP 249."""
 
-import functools
 import contextlib
+import functools
 import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator

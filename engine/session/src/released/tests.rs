@@ -375,7 +375,7 @@ fn a_transaction_whose_rows_were_interrupted_ends() {
     ));
     wait_until_interrupted(&session, &mut leader);
     leader.answer_with(TransactionState::Open, &[Response::Empty]);
-    assert_eq!(block_on(done), Err(Error::OutcomeUnknown));
+    assert_eq!(block_on(done), Err(Error::interrupted()));
     assert_eq!(
         leader.0.read(&mut [0]).unwrap(),
         0,

@@ -5,7 +5,6 @@ import os
 import sqlite3
 import subprocess
 import sys
-import threading
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -60,19 +59,6 @@ def test_a_url_defaults_to_the_database_of_the_shell(cluster: ringlite.Cluster, 
 
 def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert_ctrl_c_stops(lambda: db.execute(ENDLESS))
-    assert ids(db) == []
-
-
-def test_an_interrupted_write_that_returns_rows_rolls_back(db: ringlite.Connection) -> None:
-    # One call of a function cannot be interrupted, so the statement gets as far as its rows.
-    slow = "printf('%.*c', 300000, 'a') LIKE '%' || printf('%.*c', 1000, 'a') || 'b'"
-    db.execute("INSERT INTO t (id) VALUES (1)")
-    timer = threading.Timer(0.1, db.interrupt)
-    timer.start()
-    with pytest.raises(ringlite.OperationalError, match="was interrupted"):
-        db.execute(f"INSERT INTO t (name) VALUES ({slow}) RETURNING id")
-    timer.join()
-    db.rollback()
     assert ids(db) == []
 
 

@@ -68,6 +68,8 @@ fn save(source: &Path, path: &Path) -> io::Result<()> {
     let directory = path.parent().unwrap_or(path);
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true).mode(0o700).create(directory)?;
+    // The copy must survive a power loss once the repair has changed the file.
+    File::open(directory.parent().unwrap_or(directory))?.sync_all()?;
     let (mut source, space) = (File::open(source)?, rustix::fs::statvfs(directory)?);
     if source.metadata()?.len() > space.f_bavail.saturating_mul(space.f_frsize) {
         return Err(io::ErrorKind::StorageFull.into());

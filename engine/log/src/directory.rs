@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
@@ -113,8 +114,13 @@ impl DataDirectory {
     }
 
     /// No other node can use the directory while this exists.
-    pub fn lock(&self) -> DirectoryLock {
+    pub fn directory_lock(&self) -> DirectoryLock {
         self.lock.clone()
+    }
+
+    /// The lock file, which is one part of the [`directory_lock`](Self::directory_lock).
+    pub fn lock(&self) -> Arc<File> {
+        Arc::clone(&self.lock.file)
     }
 
     /// Creates the directories of the shards.

@@ -181,7 +181,7 @@ impl DataDirectory {
             incarnation: identity.incarnation,
         }];
         identity.lineage.continue_log(pending.log);
-        let plan = ForcedRecovery::plan_shard(self.root(), &identity, 0, self.lock())?;
+        let plan = ForcedRecovery::plan_shard(self.root(), &identity, 0, self.directory_lock())?;
         let identity = plan.apply_with_members(members, pending.log.term_before_successor())?;
         self.replace_identity(identity)
     }

@@ -184,7 +184,7 @@ impl OtherShards {
         for (directory, (commands, arrivals)) in directory.shards().skip(1).zip(channels) {
             let number = directory.place().number;
             let (own_setup, started) = (setup.clone(), started.clone());
-            let lock = directory.lock();
+            let lock = directory.directory_lock();
             let thread = start_executor(setup, number, lock, move || async move {
                 let setup = own_setup;
                 let _stops_all = StopsAll(setup.shards.clone());
@@ -239,7 +239,7 @@ where
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let held = lock.clone();
         let locked_task = async move {
-            executor::hold(&held.descriptors()).map_err(|error| fails(error.to_string()))?;
+            executor::hold_all(&held.descriptors()).map_err(|error| fails(error.to_string()))?;
             task().await
         };
         let ended = executor::run_pinned(core, other_cores, spin, locked_task);

@@ -497,7 +497,7 @@ fn launch(
     let listens_at = listeners.all.first().and_then(|it| it.local_addr().ok());
     let (own_setup, own) = (setup.clone(), commands.clone());
     let others = OtherShards::default();
-    let lock = directory.lock();
+    let lock = directory.directory_lock();
     let task = {
         let others = others.clone();
         move || {

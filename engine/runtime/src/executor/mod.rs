@@ -286,8 +286,13 @@ pub async fn unblock_write<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
 
 /// Keeps files open, and therefore locked, until this executor has no operation in flight. This
 /// also holds if the process is killed, since its writes can outlive it.
-pub fn hold(files: &[BorrowedFd<'_>]) -> io::Result<()> {
+pub fn hold_all(files: &[BorrowedFd<'_>]) -> io::Result<()> {
     current().ring.hold(files)
+}
+
+/// [`hold_all`] for one file.
+pub fn hold(file: BorrowedFd<'_>) -> io::Result<()> {
+    hold_all(&[file])
 }
 
 /// Allocates a buffer that is aligned for direct IO.

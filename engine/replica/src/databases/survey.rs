@@ -144,13 +144,14 @@ impl Databases {
     }
 
     /// Whether a snapshot could replace a right copy with a wrong one, and so decide a dispute.
-    /// A leader that does not serve yet, or cannot commit its survey, may need one for its quorum.
+    /// A leader that cannot commit its first entry or its survey may need one for its quorum.
     pub(super) fn has_dispute(&self, context: &Context) -> bool {
         let is_disputed =
             |(id, _)| self.catalogue.is_live(id) && self.dispute_of(context, id) != Dispute::None;
         let surveys = &self.surveys;
-        let is_stuck = context.raft.commit() < surveys.index && context.now >= surveys.ends_at;
-        context.serving && !is_stuck && self.catalogue.iter().any(is_disputed)
+        let waits = !context.serving || context.raft.commit() < surveys.index;
+        let is_stuck = waits && context.now >= surveys.ends_at;
+        !is_stuck && self.catalogue.iter().any(is_disputed)
     }
 }
 
@@ -183,6 +184,10 @@ impl Surveys {
     ) -> Option<DatabaseId> {
         let has_digests = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
         self.is_first_leader |= !has_digests && context.serving;
+        if context.raft.leader() != Some(context.raft.id()) {
+            // The deadline for the first entry, if this node is elected now.
+            self.ends_at = context.now + WAIT_TIMEOUTS * context.election_ticks();
+        }
         if !has_digests || !context.takes_proposals() || context.is_flushing {
             return None;
         }

@@ -50,8 +50,12 @@ fn sending_with(change: impl FnOnce(&mut Config)) -> (TestNode, SnapshotHead) {
 
 /// Node 3 reports that its log is empty.
 fn lack_everything(node: &mut TestNode) {
+    reject_as_empty(node, node.last());
+}
+
+/// The same, in response to the entries after `prev_index`.
+pub(super) fn reject_as_empty(node: &mut TestNode, prev_index: LogIndex) {
     let term = Term(node.replica().status().term);
-    let prev_index = node.last();
     let conflict = Conflict {
         index: LogIndex(0),
         term: Term(0),

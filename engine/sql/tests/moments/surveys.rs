@@ -6,11 +6,15 @@ use ringlite_replica::{DatabaseId, DigestReport};
 use ringlite_vfs::ContentDigest;
 
 use super::Input;
+use super::snapshots::reject_as_empty;
 use super::test_node::{TestNode, receive};
 
 /// A leader that has requested the digests, and the report of a member with the same copy.
 fn surveying() -> (TestNode, SessionId, DigestReport) {
-    let (mut node, session) = TestNode::leading(|_| ());
+    let (mut node, session) = TestNode::leading(|config| {
+        config.log_window_bytes = 0;
+        config.checkpoint_bytes = 1;
+    });
     node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
         peer: NodeId(peer),
         format_level_max: FormatLevel::NEWEST,
@@ -106,4 +110,19 @@ fn a_later_leader_holds_writes_until_a_majority_agrees() {
     assert_eq!(node.rows(), rows);
     agree(&mut node);
     assert_eq!(node.rows(), rows + 1);
+}
+
+#[test]
+fn a_later_leader_sends_a_snapshot_before_its_survey_only_if_it_cannot_commit() {
+    let (mut node, ..) = surveying();
+    let deposed = node.deposed();
+    node.handle_inputs([deposed]);
+    node.snapshots.clear();
+    let last = node.last();
+    node.be_elected();
+    reject_as_empty(&mut node, last);
+    assert!(node.snapshots.is_empty());
+    node.handle_inputs([(); 5].map(|()| Input::Tick));
+    node.wait(40);
+    assert_eq!(node.snapshots.len(), 1);
 }

@@ -576,8 +576,16 @@ impl TestNode {
         self.handle_inputs([receive(node, heartbeat_reply(term, round, room_bytes))]);
     }
 
-    /// Wins an election with the vote of node 2.
+    /// Wins an election, and commits the first entry of its term.
     pub(super) fn win(&mut self) {
+        self.be_elected();
+        self.commit_all();
+        let leader = self.replica().leader();
+        assert!(leader.is_some_and(|leader| leader.id.0 == 1));
+    }
+
+    /// Wins an election with the vote of node 2.
+    pub(super) fn be_elected(&mut self) {
         let granted = true;
         let term = self.term().next();
         self.sent.clear();
@@ -591,12 +599,6 @@ impl TestNode {
         self.handle_inputs([receive(2, Message::PreVoteReply { term, granted })]);
         self.handle_inputs([self.persisted()]);
         self.handle_inputs([receive(2, Message::VoteReply { term, granted })]);
-        self.commit_all();
-        assert!(
-            self.replica()
-                .leader()
-                .is_some_and(|leader| leader.id.0 == 1)
-        );
     }
 
     pub(super) fn new_request(

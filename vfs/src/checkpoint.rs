@@ -166,6 +166,7 @@ impl Backfill {
         self.database.file.write_pages(&pages)?;
         let more = slice < newest.len() || self.resize_step(pages_max)?;
         if !more {
+            self.database.file.sums().note_recent_pages(newest);
             self.stage = Stage::Written;
         } else if let Stage::Writing { written, .. } = &mut self.stage {
             *written = slice;

@@ -10,6 +10,8 @@ use crate::page_sums::{self, PageSumsBuilder};
 
 /// The longest database name in bytes.
 const NAME_BYTES_MAX: usize = 128;
+/// Those of the files that SQLite keeps next to a database.
+pub(crate) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 /// The first bytes of every database file (fileformat2.html, section 1.3.1).
 const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// The file format versions for writing and for reading; 2 is WAL mode (section 1.3.3).
@@ -32,10 +34,7 @@ pub fn validate_database_name(name: &str) -> Result<(), VfsError> {
         "it may contain only letters, digits, '.', '_' and '-'"
     } else if name.starts_with('.') {
         "it begins with a dot"
-    } else if ["-wal", "-shm", "-journal"]
-        .iter()
-        .any(|suffix| name.ends_with(suffix))
-    {
+    } else if SQLITE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
         "its suffix is reserved for SQLite's companion files"
     } else if name.ends_with(page_sums::SUFFIX) {
         "its suffix is reserved for checksum files"

@@ -76,6 +76,7 @@ mod base_page;
 mod capture;
 mod changed_pages;
 mod checkpoint;
+mod closed_file;
 mod commit_note;
 mod connection;
 mod content_digest;
@@ -110,6 +111,7 @@ mod page_sums;
 mod past_state;
 mod pin;
 mod prune;
+mod recent_pages;
 mod registration;
 mod removal;
 mod repair;
@@ -129,6 +131,7 @@ mod wal_position;
 pub use background::spawn_aside;
 pub use capture::Capture;
 pub use checkpoint::Backfill;
+pub use closed_file::{holds_data, is_companion, seems_to_match_checksums};
 pub use commit_note::CommitNote;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, outdate_snapshot, read_position,

@@ -14,7 +14,7 @@ use crate::error::VfsError;
 use crate::lock;
 use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
-use crate::page_sums::{PageSums, block_of};
+use crate::page_sums::{PageSums, SumBlock, block_of, pages_of_block};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::unnamed_file::{shrink, sync_range};
@@ -119,6 +119,11 @@ impl MainFile {
         self.bytes.load(Ordering::Acquire)
     }
 
+    fn page_count(&self) -> u32 {
+        let pages = self.bytes().div_ceil(self.page_size.bytes().into());
+        u32::try_from(pages).unwrap_or(u32::MAX)
+    }
+
     /// The number of whole pages that it really has, which is lower after a truncation.
     pub(crate) fn stored_pages(&self) -> Result<u32, VfsError> {
         let metadata = self.file.metadata();
@@ -149,14 +154,16 @@ impl MainFile {
         let offset = self.offset_of(number);
         let failed = |source| VfsError::io("read", &self.path, source);
         let count = disk_wait::read(&self.file, offset, into, into.len() as u64).map_err(failed)?;
-        if self.sums.matches(number, into, false)? {
+        let block = self.sums.read_verified(block_of(number));
+        if block.is_some_and(|block| block.checksum(number) == crc32fast::hash(into)) {
             return Ok(count);
         }
         // A checkpoint may have replaced the page but not yet its checksum, or both between the two
         // reads: SQLite reads the header even while page 1 is being written.
         let _replacing = lock(&self.replacing);
         let count = disk_wait::read_blocking(&self.file, offset, into).map_err(failed)?;
-        match self.sums.matches(number, into, true)? {
+        let block = self.read_checksums(block_of(number))?;
+        match self.sums.trusted(&block, number) == Some(crc32fast::hash(into)) {
             true => Ok(count),
             false => Err(VfsError::DamagedPage {
                 path: self.path.clone(),
@@ -164,6 +171,46 @@ impl MainFile {
                 offset,
             }),
         }
+    }
+
+    /// Reads a block of checksums. If it has been changed from outside, it is rebuilt from
+    /// its pages. If those have changed too, they may be an older copy that matches its own
+    /// checksums, so the block is lost. The caller holds `replacing`. This blocks.
+    fn read_checksums(&self, index: u32) -> Result<SumBlock, VfsError> {
+        let stored = self.sums.read_block(index)?;
+        if !self.sums.has_changed(index, &stored) {
+            return Ok(stored);
+        }
+        let path = self.path.display();
+        let rebuilt = self.compute_checksums(index).ok();
+        let Some(rebuilt) = rebuilt.filter(|it| !self.sums.has_changed(index, it)) else {
+            let first = pages_of_block(index).start;
+            tracing::error!(
+                "both {path} and its checksums were overwritten or corrupted while in use, in the \
+                 block that begins with page {first}. If you put the right files back, restart the \
+                 node"
+            );
+            self.sums.lose(index);
+            return Ok(stored);
+        };
+        let numbers = pages_of_block(index).map(PageNumber);
+        let mut corrupt = numbers.filter(|it| stored.checksum(*it) != rebuilt.checksum(*it));
+        if let Some(first) = corrupt.next() {
+            self.sums
+                .store(&rebuilt, first..=corrupt.last().unwrap_or(first))?;
+            tracing::warn!("the checksum of page {first} of {path} is corrupt, and was rebuilt");
+        }
+        Ok(rebuilt)
+    }
+
+    fn compute_checksums(&self, index: u32) -> io::Result<SumBlock> {
+        let mut block = SumBlock::new(&[], self.sums.zeros());
+        let mut page = vec![0; self.page_size.as_usize()];
+        for number in pages_of_block(index).map(PageNumber) {
+            disk_wait::read_blocking(&self.file, self.offset_of(number), &mut page)?;
+            block.set(number, crc32fast::hash(&page));
+        }
+        Ok(block)
     }
 
     /// A page that may be corrupt, if it is within reach.
@@ -209,6 +256,7 @@ impl MainFile {
     /// Writes pages whose checksums are near each other.
     fn write_group(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
         let _replacing = lock(&self.replacing);
+        let block = self.read_checksums(block_of(pages[0].0))?;
         let mut written = 0;
         let result = pages.iter().try_for_each(|(number, page)| {
             // If the write fails, a later read from the file reports the bad page.
@@ -218,7 +266,7 @@ impl MainFile {
             result
         });
         // The pages before a failed one must be valid too.
-        let sums_result = self.sums.write(&pages[..written]);
+        let sums_result = self.sums.write(block, &pages[..written], self.page_count());
         result.map_err(|source| VfsError::io("write", &self.path, source))?;
         sums_result
     }
@@ -236,11 +284,13 @@ impl MainFile {
     /// Writes the checksum of such a page.
     pub(crate) fn confirm(&self, number: PageNumber, page: &[u8]) -> Result<(), VfsError> {
         let _replacing = lock(&self.replacing);
+        let block = self.read_checksums(block_of(number))?;
         self.pool
             .update((self.number, number), self.page_size, page);
         let end = self.offset_of(number) + page.len() as u64;
         self.bytes.fetch_max(end, Ordering::AcqRel);
-        self.sums.write(&[(number, Page::from(page))])
+        self.sums
+            .write(block, &[(number, Page::from(page))], self.page_count())
     }
 
     /// Whether its path has come to name another file, or none.
@@ -256,10 +306,14 @@ impl MainFile {
         let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());
         let failed = |source| VfsError::io("resize", &self.path, source);
         let _replacing = lock(&self.replacing);
+        let first_gone = PageNumber(page_count.saturating_add(1));
+        let shrinks = self.sums.page_count()? > u64::from(page_count) || self.bytes() > bytes;
+        let block = shrinks
+            .then(|| self.read_checksums(block_of(first_gone)))
+            .transpose()?;
         self.file.set_len(bytes).map_err(failed)?;
-        self.sums.resize(page_count)?;
+        self.sums.resize(page_count, block)?;
         if self.bytes.swap(bytes, Ordering::AcqRel) > bytes {
-            let first_gone = PageNumber(page_count.saturating_add(1));
             self.pool.forget_from((self.number, first_gone));
         }
         Ok(())

@@ -6,11 +6,12 @@
 //! thing that can be corrupted.
 //!
 //! For each block of the file, memory holds a summary, which takes 6 KiB per GiB of 4 KiB pages.
-//! It verifies the block's checksums without their pages, and has their part of the content digest.
+//! It verifies the block at each read, and has its part of the content digest.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -52,8 +53,11 @@ pub(crate) struct PageSums {
     page_size: PageSize,
     zeros: u32,
     is_rebuilt: bool,
-    /// One for each block. `None` once a block has been found corrupt.
+    /// One for each block. `None` if the block is lost: it was unreadable, or has been changed from
+    /// outside.
     summaries: Mutex<Vec<Option<Summary>>>,
+    /// The checksums that were written to lost blocks. Their other pages count as corrupt.
+    rewritten: Mutex<BTreeMap<PageNumber, u32>>,
 }
 
 /// One block of the file, with zeros beyond its end.
@@ -73,6 +77,11 @@ impl SumBlock {
     /// The CRC-32 of one of its pages.
     pub(crate) fn checksum(&self, number: PageNumber) -> u32 {
         u32::from_le_bytes(self.sums[slot_of(number)]) ^ self.zeros
+    }
+
+    /// Sets the CRC-32 of one of its pages.
+    pub(crate) fn set(&mut self, number: PageNumber, checksum: u32) {
+        self.sums[slot_of(number)] = (checksum ^ self.zeros).to_le_bytes();
     }
 
     fn crc(&self) -> u32 {
@@ -118,6 +127,7 @@ impl PageSums {
             zeros: crc_of_zeros(page_size),
             is_rebuilt,
             summaries: Mutex::new(Vec::new()),
+            rewritten: Mutex::new(BTreeMap::new()),
         };
         let blocks = sums.page_count()?.div_ceil(SUMS_IN_BLOCK.into());
         let blocks = 0..blocks.min(u64::from(u32::MAX / SUMS_IN_BLOCK)) as u32;
@@ -125,6 +135,10 @@ impl PageSums {
         let summaries = blocks.map(summarise).collect();
         *lock(&sums.summaries) = summaries;
         Ok(sums)
+    }
+
+    pub(crate) fn file(&self) -> &File {
+        &self.file
     }
 
     pub(crate) fn is_rebuilt(&self) -> bool {
@@ -149,7 +163,26 @@ impl PageSums {
         (self.summary(index)?.crc == block.crc()).then_some(block)
     }
 
-    fn read_block(&self, index: u32) -> Result<SumBlock, VfsError> {
+    /// Whether a block that is not lost yet differs from its summary.
+    pub(crate) fn has_changed(&self, index: u32, block: &SumBlock) -> bool {
+        self.summary(index).is_some_and(|it| it.crc != block.crc())
+    }
+
+    /// Makes each page of a block count as corrupt until it is written again.
+    pub(crate) fn lose(&self, index: u32) {
+        self.set_summary(index, None);
+    }
+
+    /// The CRC-32 that a page must have, if it is known. `block` is unchanged or lost.
+    pub(crate) fn trusted(&self, block: &SumBlock, number: PageNumber) -> Option<u32> {
+        match self.summary(block_of(number)) {
+            Some(_) => Some(block.checksum(number)),
+            None => lock(&self.rewritten).get(&number).copied(),
+        }
+    }
+
+    /// Reads a block without verifying it. This blocks.
+    pub(crate) fn read_block(&self, index: u32) -> Result<SumBlock, VfsError> {
         let mut block = SumBlock::new(&[], self.zeros);
         let into = block.sums.as_flattened_mut();
         disk_wait::read_blocking(&self.file, offset_of_block(index), into)
@@ -175,21 +208,23 @@ impl PageSums {
         }
     }
 
-    /// Changes checksums in a block that has just been read, and returns its new summary.
+    /// Changes checksums in a block that is unchanged or lost, and returns its new summary.
     fn change(
         &self,
         index: u32,
         block: &mut SumBlock,
         checksums: impl Iterator<Item = (PageNumber, u32)>,
     ) -> Option<Summary> {
-        let intact = self.summary(index).filter(|it| it.crc == block.crc());
-        let mut change = ContentDigest::default();
+        let (before, mut change) = (self.summary(index), ContentDigest::default());
         for (number, checksum) in checksums {
             change += ContentDigest::of_page(self.page_size, number, checksum)
                 - ContentDigest::of_page(self.page_size, number, block.checksum(number));
-            block.sums[slot_of(number)] = (checksum ^ self.zeros).to_le_bytes();
+            block.set(number, checksum);
+            if before.is_none() {
+                lock(&self.rewritten).insert(number, checksum);
+            }
         }
-        intact.map(|before| Summary {
+        before.map(|before| Summary {
             crc: block.crc(),
             digest: before.digest + change,
         })
@@ -210,56 +245,69 @@ impl PageSums {
         Ok(metadata.len() / SUM_BYTES as u64)
     }
 
-    /// Whether `page` matches the checksum stored for this page number. With `is_blocking`, it
-    /// blocks on this thread without calling the [`disk_wait`] callback.
-    pub(crate) fn matches(
+    /// Writes the checksums of ascending pages into the page cache. `block` has just been read,
+    /// and holds them all. One write covers them and the checksums between them, so the caller must
+    /// exclude other writers. The database file had `page_count` pages before.
+    pub(crate) fn write(
         &self,
-        number: PageNumber,
-        page: &[u8],
-        is_blocking: bool,
-    ) -> Result<bool, VfsError> {
-        let mut expected = [0; SUM_BYTES];
-        let offset = offset_of(number);
-        match is_blocking {
-            true => disk_wait::read_blocking(&self.file, offset, &mut expected),
-            false => disk_wait::read(&self.file, offset, &mut expected, BLOCK_BYTES),
-        }
-        .map_err(|source| VfsError::io("read", &self.path, source))?;
-        Ok(crc32fast::hash(page) ^ self.zeros == u32::from_le_bytes(expected))
-    }
-
-    /// Writes the checksums of ascending pages of one block into the page cache. One write covers
-    /// them and the checksums between them, so the caller must exclude other writers.
-    pub(crate) fn write(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
+        mut block: SumBlock,
+        pages: &[(PageNumber, Page)],
+        page_count: u32,
+    ) -> Result<(), VfsError> {
         let (Some((first, _)), Some((last, _))) = (pages.first(), pages.last()) else {
             return Ok(());
         };
         let index = block_of(*first);
-        let mut block = self.read_block(index)?;
         let checksums = pages.iter().map(|(at, page)| (*at, crc32fast::hash(page)));
         let summary = self.change(index, &mut block, checksums);
-        let changed = &block.sums[slot_of(*first)..=slot_of(*last)];
-        self.file
-            .write_all_at(changed.as_flattened(), offset_of(*first))
-            .map_err(|source| VfsError::io("write", &self.path, source))?;
-        self.set_summary(index, summary);
+        self.store(&block, *first..=*last)?;
+        self.set_summary(
+            index,
+            summary.or_else(|| self.regain(index, &block, page_count)),
+        );
         Ok(())
     }
 
-    /// Resizes the file for `page_count` pages. The caller must exclude other writers.
-    pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
-        let shrinks = self.page_count()? > u64::from(page_count);
-        let index = page_count / SUMS_IN_BLOCK;
-        let last_block = shrinks.then(|| self.read_block(index).ok());
+    /// The new summary of a lost block, once all its pages have been rewritten.
+    fn regain(&self, index: u32, block: &SumBlock, page_count: u32) -> Option<Summary> {
+        let mut rewritten = lock(&self.rewritten);
+        let mut numbers = pages_of_block(index).rev().map(PageNumber);
+        let is_known = numbers.all(|number| {
+            let beyond_the_end = (number.0 > page_count).then_some(self.zeros);
+            rewritten.get(&number).copied().or(beyond_the_end) == Some(block.checksum(number))
+        });
+        is_known.then(|| {
+            rewritten.retain(|number, _| block_of(*number) != index);
+            self.summarise(index, block)
+        })
+    }
+
+    /// Writes the checksums of some pages of a block, and leaves its summary as it is.
+    pub(crate) fn store(
+        &self,
+        block: &SumBlock,
+        numbers: RangeInclusive<PageNumber>,
+    ) -> Result<(), VfsError> {
+        let (first, last) = numbers.into_inner();
+        let changed = &block.sums[slot_of(first)..=slot_of(last)];
+        self.file
+            .write_all_at(changed.as_flattened(), offset_of(first))
+            .map_err(|source| VfsError::io("write", &self.path, source))
+    }
+
+    /// Resizes the file for `page_count` pages. If it shrinks, `block` has just been read, and
+    /// holds the first page that goes. The caller must exclude other writers.
+    pub(crate) fn resize(&self, page_count: u32, block: Option<SumBlock>) -> Result<(), VfsError> {
         self.file
             .set_len(u64::from(page_count) * SUM_BYTES as u64)
             .map_err(|source| VfsError::io("resize", &self.path, source))?;
-        if let Some(block) = last_block {
+        if let Some(mut block) = block {
+            let index = page_count / SUMS_IN_BLOCK;
             let removed = (page_count + 1..pages_of_block(index).end).map(PageNumber);
             let removed = removed.map(|number| (number, self.zeros));
-            let summary = block.and_then(|mut block| self.change(index, &mut block, removed));
-            self.set_summary(index, summary);
+            self.set_summary(index, self.change(index, &mut block, removed));
             lock(&self.summaries).truncate(index as usize + 1);
+            lock(&self.rewritten).split_off(&PageNumber(pages_of_block(index).end));
         }
         Ok(())
     }
@@ -294,7 +342,7 @@ fn offset_of(number: PageNumber) -> u64 {
     u64::from(number.0 - 1) * SUM_BYTES as u64
 }
 
-fn crc_of_zeros(page_size: PageSize) -> u32 {
+pub(crate) fn crc_of_zeros(page_size: PageSize) -> u32 {
     crc32fast::hash(&vec![0; page_size.as_usize()])
 }
 

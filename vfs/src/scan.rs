@@ -52,7 +52,9 @@ impl Database {
         let read = parts
             .each_ref()
             .map(|(path, offset, bytes)| read_uncached(path, *offset, *bytes));
-        if let [Ok(pages), Ok(sums)] = read {
+        // Otherwise both files may have been replaced by an older pair.
+        let is_known = self.inner.file.sums().read_verified(block).is_some();
+        if is_known && let [Ok(pages), Ok(sums)] = read {
             let sums = SumBlock::new(&sums, self.inner.file.sums().zeros());
             let mut pages = slice.map(PageNumber).zip(pages.chunks(size.as_usize()));
             if pages.all(|(number, page)| crc32fast::hash(page) == sums.checksum(number)) {

@@ -97,8 +97,8 @@ impl std::fmt::Display for Verdict {
             Self::NotFormed => "it is still starting",
             Self::OtherCluster => {
                 "the two nodes belong to different clusters, perhaps because `ringlite recover` \
-                 was run on one of them (to join the other's cluster, start a node with an empty \
-                 data directory and --join)"
+                 was run on one of them (to join the other's cluster, save a node's data, and \
+                 start it with an empty data directory and --join)"
             }
             Self::NotMe => {
                 "a different node, or one with a different data directory, listens at this address"

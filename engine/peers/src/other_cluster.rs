@@ -26,7 +26,10 @@ const PROMISE_TIME: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stranger {
     /// It belongs to another cluster.
-    OtherCluster,
+    OtherCluster {
+        /// The id of its data directory.
+        incarnation: u64,
+    },
     /// It runs on a copy of this node's data directory.
     Copy,
 }
@@ -51,7 +54,9 @@ pub async fn identify(
     let has_joined_clone = response.incarnation != identity.incarnation
         && response.target_incarnation == HAS_LEADER
         && is_alone();
-    (response.cluster != 0 && (!is_own || has_joined_clone)).then_some(Stranger::OtherCluster)
+    let incarnation = response.incarnation;
+    (response.cluster != 0 && (!is_own || has_joined_clone))
+        .then_some(Stranger::OtherCluster { incarnation })
 }
 
 /// The cluster of the node at an address, if it runs on the data directory `incarnation`.

@@ -26,10 +26,19 @@ pub fn set(file: &File, id: u64) -> io::Result<()> {
 /// Whether the file is marked with another database's id. An unmarked file, such as a copy, is
 /// assumed to be the database that its name indicates.
 pub fn belongs_to_another(path: &Path, id: u64) -> io::Result<bool> {
+    Ok(get(path)?.is_some_and(|mark| mark != id))
+}
+
+/// Whether the file is marked with this id.
+pub fn is_set_to(path: &Path, id: u64) -> bool {
+    get(path).is_ok_and(|mark| mark == Some(id))
+}
+
+fn get(path: &Path) -> io::Result<Option<u64>> {
     let mut value = [0; 8];
     match rustix::fs::getxattr(path, ATTRIBUTE, &mut value) {
-        Ok(8) => Ok(u64::from_le_bytes(value) != id),
-        Ok(_) | Err(Errno::NODATA | Errno::NOTSUP | Errno::NOENT) => Ok(false),
+        Ok(8) => Ok(Some(u64::from_le_bytes(value))),
+        Ok(_) | Err(Errno::NODATA | Errno::NOTSUP | Errno::NOENT) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

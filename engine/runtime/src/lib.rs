@@ -18,6 +18,7 @@ pub mod executor;
 pub mod leader_clock;
 pub mod machine;
 pub mod printable;
+pub mod set_aside;
 pub mod slow_commits;
 pub mod stages;
 pub mod statements;

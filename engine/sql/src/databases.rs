@@ -1,7 +1,6 @@
 //! Opens and removes databases, applies pages to them, and reads their past states.
 
 use std::fs::File;
-use std::io::ErrorKind;
 use std::io::ErrorKind::NotFound;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -29,9 +28,6 @@ const RESTART_WAIT: Duration = Duration::from_micros(500);
 impl Sql {
     /// Performs an effect of the replica. Returns the input that reports its result, if any.
     pub fn perform(&mut self, effect: DatabaseEffect) -> Result<Option<Input>, VfsError> {
-        if matches!(effect, DatabaseEffect::FinishRestore { .. }) {
-            self.restore_directory()?;
-        }
         match effect {
             DatabaseEffect::CloseSession { session } => self.close_session(session),
             DatabaseEffect::SetWritable(writable) => self.set_writable(writable),
@@ -94,17 +90,6 @@ impl Sql {
         Ok(None)
     }
 
-    /// Creates the directory again if an operator has removed it while the node runs.
-    fn restore_directory(&self) -> Result<(), VfsError> {
-        match (
-            std::fs::create_dir(&self.directory),
-            self.directory.parent(),
-        ) {
-            (Ok(()), Some(parent)) => super::sync_directory(parent),
-            _ => Ok(()),
-        }
-    }
-
     fn compute_digest(
         &self,
         id: DatabaseId,
@@ -113,10 +98,14 @@ impl Sql {
     ) -> Option<Input> {
         let database = self.databases.get(&id)?;
         let at = at.unwrap_or_else(|| database.commit_point());
+        let digest = match survey {
+            Some(_) => database.content_digest(&at),
+            None => database.checked_digest(&at),
+        };
         Some(Input::DigestComputed {
             database: id,
             survey,
-            digest: database.content_digest(&at).ok(),
+            digest: digest.ok(),
             has_rebuilt_checksums: database.has_rebuilt_checksums(),
         })
     }
@@ -137,9 +126,9 @@ impl Sql {
         name: &str,
         page_size: PageSize,
     ) -> Result<Input, VfsError> {
-        self.restore_directory()?;
-        // An existing file is from before a restart, and the log has all that has happened since.
-        self.vfs.remove(name)?;
+        // The file that this entry has made before has no data, unless it was overwritten.
+        let is_made_here = database_mark::is_set_to(&self.directory.join(name), id.0.0);
+        self.free_name(name, !is_made_here && self.is_leftover(id, name))?;
         let page_one = ringlite_vfs::first_page(page_size);
         ringlite_vfs::create_marked_database_file(&self.directory, name, &page_one, |file| {
             database_mark::set(file, id.0.0)
@@ -190,7 +179,7 @@ impl Sql {
         }
         match self.vfs.reopen(name, page_size) {
             Ok(database) => Ok(Some(self.opened(id, database))),
-            Err(VfsError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
+            Err(VfsError::Io { source, .. }) if source.kind() == NotFound => {
                 debug!("the file of database {name:?} is gone");
                 Ok(None)
             }
@@ -332,6 +321,7 @@ impl Sql {
         let Some(file) = self.restores.remove(&restore) else {
             return Ok(None);
         };
+        self.free_name(name, self.is_leftover(id, name))?;
         file.finish(&self.directory, name, id)?;
         let database = self.vfs.open(name)?;
         Ok(Some(self.opened(id, database)))

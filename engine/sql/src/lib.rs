@@ -40,6 +40,7 @@ pub mod settings;
 mod statement;
 mod subject;
 mod text_functions;
+mod unlisted_files;
 pub mod users;
 mod verb;
 mod watch;
@@ -59,7 +60,7 @@ use large::Large;
 pub use limits::{limit_heap, remove_default_heap_limit};
 pub use long_work::{Cancelled, LongWrite};
 use restore::RestoreFile;
-use ringlite_raft::FormatLevel;
+use ringlite_raft::{FormatLevel, LogIndex};
 use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
     payload::RestoreId,
@@ -130,6 +131,7 @@ pub struct Sql {
     vfs: Vfs,
     directory: PathBuf,
     temporary_directory: PathBuf,
+    replayed_up_to: LogIndex,
     databases: HashMap<DatabaseId, Database>,
     restores: HashMap<RestoreId, RestoreFile>,
     /// `None` while the session runs, on any thread.
@@ -175,6 +177,7 @@ impl Sql {
             vfs,
             directory,
             temporary_directory,
+            replayed_up_to: LogIndex::ZERO,
             databases: HashMap::new(),
             sessions: HashMap::new(),
             writers: Writers::default(),

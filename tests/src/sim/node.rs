@@ -312,13 +312,15 @@ impl Node {
         let replica = Replica::new(config, hard_state, found.log, databases);
         let replica = replica.expect("what was saved fits");
         let directory = self.disk.files.directory.clone();
+        let mut files = Databases::new(directory, &self.temporary, self.transaction_memory_bytes);
+        files.sql.set_replayed_up_to(replica.consensus().last);
         self.process = Some(Process {
             away: Vec::new(),
             returns: VecDeque::new(),
             program: Threads::default(),
             repair: None,
             driver: Driver::new(replica.with_writes(&recovered.manifest.writes)),
-            databases: Databases::new(directory, &self.temporary, self.transaction_memory_bytes),
+            databases: files,
             inbox: VecDeque::new(),
             readings: Vec::new(),
             frames: Vec::new(),

@@ -2,6 +2,7 @@
 
 mod snapshots;
 mod table;
+mod unlisted;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -196,6 +197,77 @@ fn a_single_node_does_not_mix_an_older_file_with_its_log() {
     assert_rows(&nodes, 100);
 }
 
+/// Stops a node, and returns a copy of its database of the same length, in which all rows differ.
+fn stop_with_copy_of_same_length(nodes: &mut Nodes, number: usize) -> [Vec<u8>; 2] {
+    nodes.stop(number);
+    let older = read(nodes, number, "app");
+    nodes.restart(number);
+    (session(nodes, "app").execute("UPDATE t SET a = zeroblob(1000)", &[])).unwrap();
+    nodes.assert_identical("app");
+    nodes.stop(number);
+    assert_eq!(older[0].len(), read(nodes, number, "app")[0].len());
+    older
+}
+
+#[test]
+fn a_single_node_keeps_its_log_while_an_older_file_lies_beside_its_checksums() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let [older, _] = stop_with_copy_of_same_length(&mut nodes, 0);
+    nodes.restart(0);
+    add_rows(&nodes, "app");
+    nodes.kill(0);
+    let [right, _] = read(&nodes, 0, "app");
+    std::fs::write(path_of(&nodes, 0, "app"), older).unwrap();
+    nodes.restart(0);
+    wait_for_log(&nodes, 0, "put the right app and app.sum back", 1);
+    nodes.kill(0);
+    std::fs::write(path_of(&nodes, 0, "app"), right).unwrap();
+    nodes.restart(0);
+    assert_rows(&nodes, 200);
+}
+
+#[test]
+fn older_files_that_are_copied_under_a_running_leader_spoil_no_other_copy() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    let older = stop_with_copy_of_same_length(&mut nodes, 2);
+    nodes.restart(2);
+    lead(&nodes, 2);
+    write(&nodes, 2, &older);
+    wait_until("a write", || {
+        let sql = "UPDATE t SET a = zeroblob(999) WHERE rowid = 50";
+        (session(&nodes, "app").execute(sql, &[])).map_err(|error| error.to_string())
+    });
+    wait_for_log(&nodes, 2, "repaired database app", 1);
+    nodes.assert_identical("app");
+    let sql = "SELECT count(*) FROM t WHERE a = zeroblob(1000)";
+    let found = session(&nodes, "app").query(sql, &[]).unwrap();
+    assert_eq!(found.rows, [[Value::Integer(99)]]);
+}
+
+/// The procedure for a loss of the quorum, if the first survivor has a corrupt page.
+#[test]
+fn a_digest_reveals_that_another_survivor_has_to_be_recovered() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    (0..3).for_each(|number| _ = nodes.stop(number));
+    let mut files = read(&nodes, 0, "app");
+    files[0][50_000] ^= 1;
+    write(&nodes, 0, &files);
+    for (number, is_intact) in [(0, false), (1, true)] {
+        nodes.recover(number);
+        nodes.restart(number);
+        session(&nodes, "other");
+        let mut digest = Command::new(PROGRAM);
+        digest.args(["cluster", "digest", &nodes.nodes[number].address, "app"]);
+        assert_eq!(digest.output().unwrap().status.success(), is_intact);
+        nodes.stop(number);
+    }
+    nodes.restart(1);
+    assert_rows(&nodes, 100);
+}
+
 #[test]
 fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -214,8 +286,8 @@ fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
     add_rows(&nodes, "app");
     assert_rows(&nodes, 300);
 
-    wait_for_log(&nodes, 2, "in its directory `outvoted`", 1);
-    let outvoted = nodes.nodes[2].data.join("shard-0/outvoted");
+    wait_for_log(&nodes, 2, "has set aside a database file", 1);
+    let outvoted = nodes.nodes[2].data.join("shard-0/set-aside");
     let copy = outvoted.read_dir().unwrap().next().unwrap().unwrap();
     let mut restore = Command::new(PROGRAM);
     restore.args(["restore", "--replace", &nodes.nodes[2].address, "app"]);

@@ -169,20 +169,92 @@ fn image_of_log(database: &Database, end: u32) -> Vec<(PageNumber, Page)> {
 }
 
 #[test]
-fn a_corrupt_checksum_is_reported_too() {
+fn a_corrupt_checksum_is_rebuilt_while_the_file_is_open_and_reported_after_that() {
     let node = Node::new();
-    let database = checkpointed(&node, "rot.db", PageSize::DEFAULT);
-    let pages = file_image(&node, &database).len() as u64;
-    for page in 0..pages {
-        flip(&path(&node, "rot.db.sum"), page * 4 + page % 4, 6);
+    let mut database = checkpointed(&node, "rot.db", PageSize::DEFAULT);
+    let (expected, sums) = (image(&database), path(&node, "rot.db.sum"));
+    let good = std::fs::read(&sums).unwrap();
+    for page in 0..expected.len() as u64 {
+        flip(&sums, page * 4 + page % 4, 6);
+        assert_same_image(&image(&database), &expected);
+        assert_eq!(std::fs::read(&sums).unwrap(), good);
+
+        drop(database);
+        flip(&sums, page * 4 + page % 4, 6);
+        database = node.vfs.open("rot.db").unwrap();
         let read = database.read_pages_at(&database.commit_point(), &mut |_, _| {});
         let Err(VfsError::DamagedPage { page: found, .. }) = read else {
             panic!("{read:?}");
         };
         assert_eq!(u64::from(found.0), page + 1);
-        flip(&path(&node, "rot.db.sum"), page * 4 + page % 4, 6);
+        drop(database);
+        flip(&sums, page * 4 + page % 4, 6);
+        database = node.vfs.open("rot.db").unwrap();
     }
-    image(&database);
+}
+
+/// Returns a database, and its two files from before it updated all rows.
+fn with_older_files(node: &Node) -> (Database, [(PathBuf, Vec<u8>); 2]) {
+    let database = checkpointed(node, "a.db", PageSize::MIN);
+    let read = |name| (path(node, name), std::fs::read(path(node, name)).unwrap());
+    let sql = database.connect().unwrap();
+    sql.execute_batch("DROP INDEX i").unwrap();
+    checkpoint_all(&database);
+    let older = ["a.db", "a.db.sum"].map(read);
+    sql.execute_batch("UPDATE t SET b = zeroblob(100)").unwrap();
+    checkpoint_all(&database);
+    (database, older)
+}
+
+#[test]
+fn older_files_that_are_copied_over_open_ones_are_corrupt_until_they_are_repaired() {
+    let node = Node::new();
+    let (database, older) = with_older_files(&node);
+    let expected = image(&database);
+    for _ in 0..2 {
+        for (path, bytes) in &older {
+            std::fs::write(path, bytes).unwrap();
+        }
+        assert!(database.scan_slices().all(|it| database.looks_corrupt(it)));
+        let read = database.read_pages_at(&database.commit_point(), &mut |number, page| {
+            assert!(
+                page == expected[number.0 as usize - 1],
+                "page {number} is stale"
+            );
+        });
+        assert!(
+            matches!(read, Err(VfsError::DamagedPage { .. })),
+            "{read:?}"
+        );
+        let pin = database.pin(&database.commit_point()).unwrap();
+        let right = (1..)
+            .map(PageNumber)
+            .zip(expected.iter().map(Vec::as_slice));
+        let check = pin.check_file(1..u32::MAX, usize::MAX).unwrap();
+        check.repair(&Vec::from_iter(right)).unwrap();
+        assert!(!database.scan_slices().any(|it| database.looks_corrupt(it)));
+        assert_same_image(&image(&database), &expected);
+    }
+}
+
+#[test]
+fn an_older_file_of_the_same_length_fails_its_check_but_corruption_does_not() {
+    let node = Node::new();
+    let (database, [(file, older), _]) = with_older_files(&node);
+    let (at, right) = (database.commit_point(), std::fs::read(&file).unwrap());
+    assert_eq!(older.len(), right.len());
+    let digest = database.checked_digest(&at).unwrap();
+    for offset in (0..right.len() as u64).step_by(512) {
+        flip(&file, offset + 300, 0);
+        assert_eq!(database.checked_digest(&at).unwrap(), digest);
+        flip(&file, offset + 300, 0);
+    }
+    for garbage in [0, 0xff] {
+        std::fs::write(&file, vec![garbage; right.len()]).unwrap();
+        assert_eq!(database.checked_digest(&at).unwrap(), digest);
+    }
+    std::fs::write(&file, older).unwrap();
+    assert!(database.checked_digest(&at).is_err());
 }
 
 #[test]
@@ -199,11 +271,8 @@ fn truncated_or_swapped_files_are_corrupt() {
     let (good, good_sums) = (std::fs::read(&file).unwrap(), std::fs::read(&sums).unwrap());
     assert!(!is_corrupt(&database));
     std::fs::write(&sums, &good_sums[..good_sums.len() - 4]).unwrap();
-    assert!(
-        is_corrupt(&database),
-        "the checksum of the last page is gone"
-    );
-    std::fs::write(&sums, &good_sums).unwrap();
+    assert!(!is_corrupt(&database));
+    assert_eq!(std::fs::read(&sums).unwrap(), good_sums, "it is rebuilt");
     std::fs::write(&file, &good[..good.len() - 4096]).unwrap();
     assert!(is_corrupt(&database), "the last page is gone");
     // A misdirected write: each page is intact in itself.

@@ -70,6 +70,8 @@ fn exactly_the_corrupt_pages_are_found_and_repaired() {
         let replica = image(&database);
         let sums = std::fs::read(node.path().join("rot.db.sum")).unwrap();
         assert!(check(&database).damaged().is_empty());
+        // While the files are open, a corrupt page and checksum make their whole block corrupt.
+        drop(database);
         let mut random = Random(u64::from(bytes));
         let mut corrupted = Vec::new();
         for page in (1..=replica.len() as u32).map(PageNumber) {
@@ -79,6 +81,10 @@ fn exactly_the_corrupt_pages_are_found_and_repaired() {
                 corrupted.push(page);
             }
         }
+        let database = node
+            .vfs
+            .reopen("rot.db", PageSize::new(bytes).unwrap())
+            .unwrap();
         let found = check(&database);
         assert_eq!(found.damaged(), corrupted);
         assert_eq!(found.next(), None);

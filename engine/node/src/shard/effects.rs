@@ -176,6 +176,11 @@ impl Shard {
 
     /// Replaces the log and all databases with a snapshot that is completely staged.
     fn install_snapshot(self: &Rc<Self>, head: SnapshotHead) {
+        if let Err(error) = self.sql.borrow().set_aside_unlisted(&head.databases) {
+            return self
+                .halted
+                .raise(format!("cannot install a snapshot: {error}"));
+        }
         let shard = Rc::clone(self);
         executor::spawn(async move {
             let replace_databases = |manifest: &Manifest| {

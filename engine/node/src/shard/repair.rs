@@ -5,8 +5,8 @@
 //! blocking pool, concurrently with other work.
 
 mod lost_files;
-mod outvoted;
 mod scan;
+mod set_aside;
 mod wrong_files;
 
 use std::cell::{Cell, RefCell};

@@ -344,7 +344,11 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
     options
 }
 
-fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Result<Sql, NodeError> {
+fn start_sql(
+    directory: &DataDirectory,
+    setup: &ShardSetup,
+    replica: &Replica,
+) -> std::result::Result<Sql, NodeError> {
     let mut options = vfs_options(directory, setup);
     shard_memory(setup, directory.place())?.size_vfs(&mut options);
     let mut sql = Sql::with_options(options)
@@ -356,6 +360,7 @@ fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Resu
     sql.set_functions(setup.shards.functions().clone());
     sql.set_statement_totals(Arc::clone(setup.shards.statement_totals()));
     sql.set_place(directory.place());
+    sql.set_replayed_up_to(replica.consensus().last);
     sql.set_users(Arc::clone(setup.shards.users()));
     Ok(sql)
 }
@@ -385,7 +390,7 @@ async fn start_shard(
         ))
     })?
     .with_writes(&recovered.manifest.writes);
-    let sql = start_sql(directory, setup)?;
+    let sql = start_sql(directory, setup, &replica)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.transport.clone());
@@ -452,7 +457,8 @@ fn contact_members(
             executor::spawn(Rc::clone(shard).watch_successors(hellos, directory.clone())).detach();
         } else if !setup.join.is_empty() {
             let (seeds, checked) = (setup.join.clone(), setup.seeds_checked.clone());
-            executor::spawn(Rc::clone(shard).watch_seeds(seeds, checked)).detach();
+            let former = directory.load_hint(Hint::FormerMembers);
+            executor::spawn(Rc::clone(shard).watch_seeds(seeds, former, checked)).detach();
         }
         executor::spawn(Rc::clone(shard).watch_former_members(directory.clone())).detach();
         executor::spawn(save_homes(Rc::clone(shard), directory.clone())).detach();

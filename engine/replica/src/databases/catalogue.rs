@@ -26,8 +26,8 @@ pub(crate) struct DatabaseState {
     pub(super) status: FileStatus,
     /// See [`DatabaseFile::is_incomplete`](crate::DatabaseFile::is_incomplete).
     pub(super) is_incomplete: bool,
-    /// See [`WrongFile::is_outvoted`](crate::WrongFile::is_outvoted).
-    pub(super) is_outvoted: bool,
+    /// Whether its file is from before its digest, and has not matched one yet.
+    pub(super) is_unverified: bool,
     pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
@@ -334,7 +334,7 @@ impl Catalogue {
                 made_from,
                 status,
                 is_incomplete: false,
-                is_outvoted: false,
+                is_unverified: digest.is_none(),
                 digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,

@@ -48,8 +48,8 @@ pub struct WrongFile {
     pub is_vouched_for: bool,
     /// Whether the log has changes for it that are not in the file.
     pub has_pending_changes: bool,
-    /// Whether it counted as right until the voters agreed on a digest. Their majority may be the
-    /// ones who are wrong.
+    /// Whether it differs from the first digest that the voters have agreed on. Their majority may
+    /// be the ones who are wrong.
     pub is_outvoted: bool,
 }
 
@@ -113,9 +113,9 @@ impl Databases {
             // A file that was missing has been repaired to a later state than the manifest's.
             self.checkpoints.is_unrecorded |= state.is_wrong() || state.is_incomplete;
             state.is_incomplete = false;
+            state.is_unverified = state.digests.newest().is_none();
         }
-        let was_right = state.is_outvoted || state.status == FileStatus::Right;
-        state.is_outvoted = was_right && status != FileStatus::Right;
+        state.is_unverified &= state.committed.is_some();
         state.status = status;
     }
 
@@ -215,7 +215,7 @@ impl Catalogue {
             commit_point: state.committed,
             has_digest: state.digests.newest().is_some(),
             is_vouched_for,
-            is_outvoted: state.is_outvoted,
+            is_outvoted: state.is_unverified,
             has_pending_changes: !state.file.is_clean(),
         })
     }

@@ -25,10 +25,11 @@ async fn pause(started: Instant) {
 
 impl Shard {
     /// Watches the addresses of `--join`. `first_round` gets a message once a round has ended
-    /// without a move.
+    /// without a move. `former` are the members that `ringlite recover` has removed.
     pub(crate) async fn watch_seeds(
         self: Rc<Self>,
         seeds: Vec<String>,
+        former: BTreeMap<u64, String>,
         first_round: flume::Sender<()>,
     ) {
         let started = Instant::now();
@@ -39,7 +40,7 @@ impl Shard {
             {
                 self.try_to_move(address).await;
             } else {
-                let warning = found.map(|(address, stranger)| self.warning(address, stranger));
+                let warning = found.map(|(at, stranger)| self.warning(at, stranger, &former));
                 self.shards.set_warnings("join", Vec::from_iter(warning));
                 // Only the start of the node may be waiting.
                 let _ = first_round.try_send(());
@@ -130,16 +131,23 @@ impl Shard {
         self.halted.give_way(claim, reason);
     }
 
-    fn warning(&self, address: &str, stranger: Stranger) -> String {
+    fn warning(&self, address: &str, stranger: Stranger, former: &BTreeMap<u64, String>) -> String {
+        let node = self.peers.identity().node;
         let found = match stranger {
-            Stranger::OtherCluster => "is in another cluster",
+            Stranger::OtherCluster { incarnation } if former.contains_key(&incarnation) => {
+                return format!(
+                    "`ringlite recover` was run on node {node}, but its former member at {address} \
+                     runs again, and the two do not replicate to each other: save any rows that \
+                     only that member has, and move its directory aside before it rejoins"
+                );
+            }
+            Stranger::OtherCluster { .. } => "is in another cluster",
             Stranger::Copy => "runs on a copy of this node's data directory",
         };
         format!(
-            "--join of node {} names {address}, which {found}, and the two do not replicate to \
-             each other: to join it, save this node's data, and start it with an empty data \
-             directory. Otherwise correct --join",
-            self.peers.identity().node
+            "--join of node {node} names {address}, which {found}, and the two do not replicate \
+             to each other: to join it, save this node's data, and start it with an empty data \
+             directory. Otherwise correct --join"
         )
     }
 }

@@ -7,30 +7,30 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_runtime::executor;
+use ringlite_runtime::set_aside::SetAside;
 use ringlite_vfs::Database;
 
 use super::Repairs;
-use super::outvoted::has_copies;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
 impl Repairs {
     /// Examines the files only when their directory has changed, since there may be thousands. It
-    /// also keeps the warning about [outvoted](super::outvoted) copies current.
+    /// also keeps the warning about files that were [set aside](SetAside) current.
     pub(in crate::shard) async fn watch_for_lost_files(self: Rc<Self>) {
         let directory = self.sql.borrow().directory().to_owned();
         let (mut last_change, mut suspects, mut lost) = (None, Vec::new(), Vec::new());
         let mut had_copies = false;
         while !self.halt.is_raised() {
             executor::sleep(INTERVAL).await;
-            let (path, outvoted) = (directory.clone(), self.outvoted_directory());
+            let path = directory.clone();
             let examine = move || {
                 let change = path.metadata().and_then(|it| it.modified());
-                (change.ok(), has_copies(&outvoted))
+                (change.ok(), SetAside::of(&path).has_files())
             };
             let (change, is_kept) = executor::unblock(examine).await;
             if std::mem::replace(&mut had_copies, is_kept) != is_kept {
-                self.report_outvoted(is_kept);
+                self.report_set_aside(is_kept);
             }
             if last_change.replace(change) == Some(change) && suspects.is_empty() {
                 continue;

@@ -1,0 +1,59 @@
+//! Protects files that belong to no database, such as those that an operator has copied in.
+
+use std::collections::HashSet;
+use std::fs::create_dir;
+
+use ringlite_raft::LogIndex;
+use ringlite_replica::{DatabaseFile, DatabaseId};
+use ringlite_runtime::set_aside::SetAside;
+use ringlite_vfs::{Database, VfsError, holds_data, is_companion, seems_to_match_checksums};
+
+use super::Sql;
+
+impl Sql {
+    /// Sets the last entry that the log had at the start.
+    pub fn set_replayed_up_to(&mut self, index: LogIndex) {
+        self.replayed_up_to = index;
+    }
+
+    /// Whether the file `name` is one that the log has restored before this start, and restores
+    /// again. No other file has data before a manifest lists it.
+    pub(crate) fn is_leftover(&self, id: DatabaseId, name: &str) -> bool {
+        id.0 <= self.replayed_up_to && seems_to_match_checksums(&self.directory, name)
+    }
+
+    /// Prepares the creation of a database's file.
+    pub(crate) fn free_name(&self, name: &str, is_leftover: bool) -> Result<(), VfsError> {
+        // An operator may have removed the directory while the node runs.
+        if let (Ok(()), Some(parent)) = (create_dir(&self.directory), self.directory.parent()) {
+            super::sync_directory(parent)?;
+        }
+        if !is_leftover {
+            self.set_aside(name)?;
+        }
+        self.vfs.remove(name)
+    }
+
+    /// Sets aside the unknown files that a snapshot with the databases `new` would remove.
+    pub fn set_aside_unlisted(&self, new: &[DatabaseFile]) -> Result<(), VfsError> {
+        let omitted = new.iter().filter(|file| file.is_incomplete);
+        let open = self.databases.values().map(Database::name);
+        let listed: HashSet<_> = open.chain(omitted.map(|it| it.name.as_str())).collect();
+        let files = self.directory.read_dir().into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(files.filter_map(|it| it.file_name().into_string().ok()));
+        names.retain(|name| !listed.contains(name.as_str()) && !is_companion(name));
+        names.iter().try_for_each(|name| self.set_aside(name))
+    }
+
+    fn set_aside(&self, name: &str) -> Result<(), VfsError> {
+        if !holds_data(&self.directory, name) {
+            return Ok(());
+        }
+        let moved = SetAside::of(&self.directory).move_unlisted(name);
+        moved.map_err(|source| VfsError::Io {
+            operation: "set aside the unknown file",
+            path: self.directory.join(name),
+            source,
+        })
+    }
+}

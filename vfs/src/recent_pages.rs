@@ -1,0 +1,82 @@
+//! Recognises an older or foreign database file beside the current checksums, without reading all
+//! of it.
+//!
+//! An extended attribute of `NAME.sum` lists the pages that were changed last. Every older copy has
+//! other versions of those. The list is only a hint, and may be missing or outdated.
+
+use crate::content_digest::ContentDigest;
+use crate::database::Database;
+use crate::error::VfsError;
+use crate::frames::NewestFrame;
+use crate::header::CommitPoint;
+use crate::page::PageNumber;
+use crate::page_sums::PageSums;
+
+const ATTRIBUTE: &str = "user.ringlite.recent";
+/// So many fit into an inode of ext4, and need no block of their own.
+const PAGES_MAX: usize = 12;
+/// One bad page is more likely to be corrupt, which fails only the statements that read it.
+const OTHER_VERSIONS_MIN: usize = 2;
+/// The first byte of each kind of B-tree page (fileformat2.html, section 1.6), and that of page 1.
+const PAGE_TYPES: [u8; 5] = [2, 5, 10, 13, b'S'];
+
+impl Database {
+    /// Like [`Database::content_digest`], but it also fails with [`VfsError::DamagedPage`] if the
+    /// file has other versions of the pages that were changed last.
+    pub fn checked_digest(&self, at: &CommitPoint) -> Result<ContentDigest, VfsError> {
+        let (past, file) = (self.past_state(at)?, &self.inner.file);
+        let mut page = vec![0; self.page_size().as_usize()];
+        let mut other_versions = 0;
+        for number in file.sums().recent_pages() {
+            // A page in the WAL may be torn in the file.
+            if (1..=past.page_count()).contains(&number)
+                && past.in_wal(number..number + 1).is_empty()
+                && let Err(error @ VfsError::DamagedPage { .. }) =
+                    file.read_page(PageNumber(number), &mut page)
+                && looks_like_page(&page, past.page_count())
+            {
+                other_versions += 1;
+                if other_versions == OTHER_VERSIONS_MIN {
+                    return Err(error);
+                }
+            }
+        }
+        self.content_digest(at)
+    }
+}
+
+/// False for zeros and for most garbage. Pages outside the B-trees begin with a page number.
+fn looks_like_page(page: &[u8], page_count: u32) -> bool {
+    let next = u32::from_be_bytes([page[0], page[1], page[2], page[3]]);
+    (PAGE_TYPES.contains(&page[0]) || next <= page_count) && page.iter().any(|byte| *byte != 0)
+}
+
+impl PageSums {
+    /// Records the pages of a checkpoint that has written them all.
+    pub(crate) fn note_recent_pages(&self, written: &[NewestFrame]) {
+        let mut written = written.to_vec();
+        written.sort_unstable_by_key(|it| std::cmp::Reverse(it.frame));
+        let mut numbers = Vec::from_iter(written.iter().take(PAGES_MAX).map(|it| it.number.0));
+        for earlier in self.recent_pages() {
+            if numbers.len() < PAGES_MAX && !numbers.contains(&earlier) {
+                numbers.push(earlier);
+            }
+        }
+        let value = Vec::from_iter(numbers.into_iter().flat_map(u32::to_le_bytes));
+        // It fails on a file system without extended attributes.
+        let _ = rustix::fs::fsetxattr(
+            self.file(),
+            ATTRIBUTE,
+            &value,
+            rustix::fs::XattrFlags::empty(),
+        );
+    }
+
+    /// The newest first.
+    fn recent_pages(&self) -> Vec<u32> {
+        let mut value = [0; PAGES_MAX * size_of::<u32>()];
+        let bytes = rustix::fs::fgetxattr(self.file(), ATTRIBUTE, &mut value).unwrap_or(0);
+        let (numbers, _) = value[..bytes].as_chunks();
+        numbers.iter().copied().map(u32::from_le_bytes).collect()
+    }
+}

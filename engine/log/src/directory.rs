@@ -1,5 +1,6 @@
 //! Creates, opens and locks a node's data directory.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -21,7 +22,7 @@ use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
-use super::{StorageError, predecessors, set_aside, version_check};
+use super::{Hint, StorageError, predecessors, set_aside, version_check};
 
 /// The node that wants to open a directory, according to its options.
 pub struct Owner<'a> {
@@ -226,6 +227,9 @@ impl DataDirectory {
         self.create_shards()?;
         for shard in self.shards() {
             shard.form_shard(&formed)?;
+        }
+        if formed.has_bootstrapped_alone() && !formed.is_managed {
+            Hint::PeerHomes.save(&self.root, &BTreeMap::<u64, u32>::new())?;
         }
         formed.save(&self.root)?;
         self.identity = formed;

@@ -14,7 +14,8 @@ use ringlite_runtime::executor;
 /// The name of a hint file.
 #[derive(Clone, Copy, Debug)]
 pub enum Hint {
-    /// The [homes](super::Identity::home) of the other members, by incarnation.
+    /// The [homes](super::Identity::home) of the other members, by incarnation. It is an empty map
+    /// from a bootstrap until the first other member joins, and never again.
     PeerHomes,
     /// The incarnations of the members on which `ringlite recover` was run.
     RecoveredMembers,

@@ -44,6 +44,15 @@ pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Cla
     is_recognised.then(|| claim_in(request, identity))
 }
 
+/// The caller's claim, if it is in this node's own cluster and takes this node for a member. A node
+/// that has always been alone gets such a call only if it runs on an image.
+pub fn claim_to_image(identity: &Identity, request: &Hello) -> Option<Claim> {
+    let is_meant = Some(request.cluster) == identity.cluster
+        && request.target.0 == identity.node
+        && [0, identity.incarnation].contains(&request.target_incarnation);
+    is_meant.then(|| claim_in(request, identity))
+}
+
 fn caller(identity: &Identity, request: &Hello) -> Caller {
     // An application adds a member by id, and may give its address to a node with another id.
     let is_meant = match identity.is_managed {

@@ -116,6 +116,8 @@ pub struct Peers {
     /// The peers' machines and directories, by incarnation; see [`Hello::home`].
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
+    /// Whether this directory is known never to have had another member.
+    has_had_no_member: Cell<bool>,
     recognition: RefCell<Recognition>,
     recovered: RecoveredMembers,
     /// Whether each peer was built with change capture: the reports that have not been taken yet.
@@ -132,6 +134,7 @@ impl Peers {
             incoming: RefCell::default(),
             homes: RefCell::default(),
             homes_changed: Signal::default(),
+            has_had_no_member: Cell::new(false),
             recognition: RefCell::default(),
             recovered: RecoveredMembers::default(),
             capture_reports: RefCell::default(),
@@ -197,7 +200,9 @@ impl Peers {
 
     /// Loads the hints about the members that an earlier run has saved.
     pub fn with_hints(self, directory: &DataDirectory) -> Self {
-        self.homes.replace(directory.load_hint(Hint::PeerHomes));
+        let homes: Option<BTreeMap<_, _>> = directory.load_hint(Hint::PeerHomes);
+        (self.has_had_no_member).set(homes.as_ref().is_some_and(BTreeMap::is_empty));
+        self.homes.replace(homes.unwrap_or_default());
         let recovered = directory.load_hint(Hint::RecoveredMembers);
         self.recovered.restore(recovered);
         self
@@ -231,6 +236,13 @@ impl Peers {
             homes.retain(|of, _| *of == welcome.incarnation || is_known(*of));
             self.homes_changed.raise();
         }
+    }
+
+    /// Whether this node has bootstrapped its cluster, and has never had another member. Any other
+    /// node with its cluster id has then joined a copy of its directory, or a later state of it.
+    pub fn has_always_been_alone(&self) -> bool {
+        let identity = &self.identity;
+        identity.has_bootstrapped_alone() && !identity.is_managed && self.has_had_no_member.get()
     }
 
     /// Waits for a change of the homes, and returns all of them.
@@ -291,6 +303,11 @@ impl Peers {
     /// peer advertises takes precedence: the log has a new address only after a commit, which may
     /// need this very link.
     fn upsert(&self, node: &KnownMember, is_member: bool) -> Option<Rc<PeerLink>> {
+        if is_member && self.has_had_no_member.take() {
+            // The file must not stay empty, even if no link to the member ever succeeds.
+            (self.homes.borrow_mut()).insert(self.identity.incarnation, self.identity.home);
+            self.homes_changed.raise();
+        }
         let id = NodeId(node.id);
         let incoming = self.incoming.borrow();
         let caller = incoming.get(&id);

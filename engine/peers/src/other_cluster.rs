@@ -38,7 +38,8 @@ pub enum Stranger {
 /// cluster, or is this node or one of its members.
 ///
 /// Clones of one directory have the same cluster id. So if this node `is_alone`, a member with
-/// that id and a leader has joined a clone. One without a leader may have been removed.
+/// that id and a leader has joined a clone. One without a leader may have been removed, unless this
+/// node has never had a member.
 pub async fn identify(
     peers: &Peers,
     address: &str,
@@ -52,7 +53,7 @@ pub async fn identify(
         return Some(Stranger::Copy);
     }
     let has_joined_clone = response.incarnation != identity.incarnation
-        && response.target_incarnation == HAS_LEADER
+        && (response.target_incarnation == HAS_LEADER || peers.has_always_been_alone())
         && is_alone();
     let incarnation = response.incarnation;
     (response.cluster != 0 && (!is_own || has_joined_clone))

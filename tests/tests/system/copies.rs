@@ -113,6 +113,58 @@ fn a_clone_joins_through_a_clone_that_has_joined() {
 }
 
 #[test]
+fn the_first_node_steps_aside_if_it_is_reset_to_its_image() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let (data, image) = (
+        nodes.nodes[first].data.clone(),
+        directory.path().join("image"),
+    );
+    let mut copy = Command::new("cp");
+    assert!(
+        copy.arg("-a")
+            .args([&data, &image])
+            .status()
+            .unwrap()
+            .success()
+    );
+    nodes.restart(first);
+    let others = [nodes.join(), nodes.join()];
+    nodes.wait_for_roles([3, 0, 0]);
+    let insert = |nodes: &Nodes, count| {
+        let mut client = nodes.leader();
+        client.open("app").unwrap();
+        for _ in 0..count {
+            client.execute("INSERT INTO t VALUES (1)", &[]).unwrap();
+        }
+        client.query("SELECT a FROM t", &[]).unwrap().rows.len()
+    };
+    insert(&nodes, 1);
+    nodes.assert_identical("app");
+    (0..3).for_each(|number| nodes.kill(number));
+
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&image, &data).unwrap();
+    nodes.restart(first);
+    insert(&nodes, 30);
+    others.into_iter().for_each(|number| nodes.restart(number));
+    wait_until("the exit of the first node", || {
+        nodes
+            .has_exited(first)
+            .then_some(())
+            .ok_or(nodes.words(first))
+    });
+    assert!(nodes.words(first).contains("runs on an image"));
+    nodes.kill(first);
+    nodes.restart(first);
+    wait_for_status(&nodes, first, |status| member_count(status) == 3);
+    assert_eq!(insert(&nodes, 1), 2);
+    nodes.assert_identical("app");
+    assert!(nodes.words(first).contains("set-aside-"));
+}
+
+#[test]
 fn an_unused_node_does_not_move_to_a_member_that_it_has_removed() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);

@@ -136,7 +136,14 @@ fn a_cluster_that_moves_to_a_reused_machine_continues() {
     old.join();
     let homes = old.nodes[0].data.join("peer-homes");
     wait_until("the member's home", || {
-        std::fs::metadata(&homes).map_err(|error| error.to_string())
+        let read = |path: &Path| {
+            let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+            let json = text.lines().next().unwrap_or_default();
+            serde_json::from_str::<serde_json::Value>(json).map_err(|error| error.to_string())
+        };
+        let (homes, identity) = (read(&homes)?, read(&old.nodes[1].data.join("identity"))?);
+        let home = homes.get(identity["incarnation"].to_string());
+        home.map(drop).ok_or_else(|| homes.to_string())
     });
     // The machine is retired and wiped, but the old cluster keeps calling it.
     old.kill(1);

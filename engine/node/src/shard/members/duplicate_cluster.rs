@@ -1,5 +1,7 @@
-//! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`].
+//! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`]. So it
+//! does with the first node of a cluster, if that is reset to the image from which it began.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,6 +21,8 @@ pub(in crate::shard) struct DuplicateDetector {
     peers: Rc<Peers>,
     shards: Shards,
     halt: Halt,
+    /// Whether the status warns that this node runs on an image.
+    is_image: Cell<bool>,
 }
 
 impl DuplicateDetector {
@@ -27,6 +31,7 @@ impl DuplicateDetector {
             peers: Rc::clone(peers),
             shards: shards.clone(),
             halt: halt.clone(),
+            is_image: Cell::new(false),
         })
     }
 
@@ -45,6 +50,16 @@ impl DuplicateDetector {
             executor::spawn(Rc::clone(self).report_recognition()).detach();
         }
         let mut response = self.peers.respond(hello);
+        if members == 1
+            && self.peers.has_always_been_alone()
+            && let Some(claim) = duplicate_cluster::claim_to_image(identity, hello)
+        {
+            // The two logs may have different entries with the same index and term.
+            response.verdict = Verdict::NotMe;
+            self.report_image(claim);
+        } else if members > 1 && self.is_image.take() {
+            self.shards.set_warnings("image", Vec::new());
+        }
         if hello.purpose == Purpose::Recognised && response.verdict == Verdict::Accepted {
             // A report counts only if the response reports the same about this node. Otherwise this
             // node could stop later without the sender ever learning of it.
@@ -74,6 +89,33 @@ impl DuplicateDetector {
             executor::sleep(REPORT_INTERVAL).await;
         }
         self.peers.recognition().own = None;
+    }
+
+    /// Stops if the caller has known this host name and directory path. Otherwise the address may
+    /// have been given to a copy that is meant to run alone.
+    fn report_image(&self, claim: Claim) {
+        if !self.peers.place().is_first() {
+            return;
+        }
+        let found = format!(
+            "{} lists node {} as a member of its cluster, but this node runs on an image or a copy \
+             of its directory from before that cluster had other members",
+            claim.member,
+            self.peers.identity().node
+        );
+        if claim.is_of_this_directory {
+            let reason = format!(
+                "{found}. It steps aside so that no client writes to outdated data. Start it again \
+                 to rejoin"
+            );
+            self.halt.give_way(claim, reason);
+        } else if !self.is_image.replace(true) {
+            let warning = format!(
+                "{found}, and the two do not replicate to each other: to rejoin, save this node's \
+                 data, and start it with an empty data directory and --join"
+            );
+            self.shards.set_warnings("image", vec![warning]);
+        }
     }
 
     fn yield_if_all_are_recognised(&self) {

@@ -301,6 +301,10 @@ impl MainFile {
         }
     }
 
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+    }
+
     /// Makes it `page_count` pages long.
     pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
         let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());

@@ -261,6 +261,8 @@ impl PageSums {
         let checksums = pages.iter().map(|(at, page)| (*at, crc32fast::hash(page)));
         let summary = self.change(index, &mut block, checksums);
         self.store(&block, *first..=*last)?;
+        // A checkpoint appends pages in order, and records the new size only at its end.
+        let page_count = page_count.max(last.0);
         self.set_summary(
             index,
             summary.or_else(|| self.regain(index, &block, page_count)),

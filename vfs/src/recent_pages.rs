@@ -4,6 +4,8 @@
 //! An extended attribute of `NAME.sum` lists the pages that were changed last. Every older copy has
 //! other versions of those. The list is only a hint, and may be missing or outdated.
 
+use std::collections::BTreeSet;
+
 use crate::content_digest::ContentDigest;
 use crate::database::Database;
 use crate::error::VfsError;
@@ -17,6 +19,8 @@ const ATTRIBUTE: &str = "user.ringlite.recent";
 const PAGES_MAX: usize = 12;
 /// One bad page is more likely to be corrupt, which fails only the statements that read it.
 const OTHER_VERSIONS_MIN: usize = 2;
+/// The most pages that are read to confirm a suspicion.
+const SAMPLE_PAGES_MAX: u32 = 1_024;
 /// The first byte of each kind of B-tree page (fileformat2.html, section 1.6), and that of page 1.
 const PAGE_TYPES: [u8; 5] = [2, 5, 10, 13, b'S'];
 
@@ -24,22 +28,25 @@ impl Database {
     /// Like [`Database::content_digest`], but it also fails with [`VfsError::DamagedPage`] if the
     /// file has other versions of the pages that were changed last.
     pub fn checked_digest(&self, at: &CommitPoint) -> Result<ContentDigest, VfsError> {
-        let (past, file) = (self.past_state(at)?, &self.inner.file);
+        let past = self.past_state(at)?;
+        let (file, page_count) = (&self.inner.file, past.page_count());
         let mut page = vec![0; self.page_size().as_usize()];
-        let mut other_versions = 0;
-        for number in file.sums().recent_pages() {
-            // A page in the WAL may be torn in the file.
-            if (1..=past.page_count()).contains(&number)
-                && past.in_wal(number..number + 1).is_empty()
-                && let Err(error @ VfsError::DamagedPage { .. }) =
-                    file.read_page(PageNumber(number), &mut page)
-                && looks_like_page(&page, past.page_count())
-            {
-                other_versions += 1;
-                if other_versions == OTHER_VERSIONS_MIN {
-                    return Err(error);
-                }
+        let mut other_version = |number| match file.read_page(PageNumber(number), &mut page) {
+            Err(error @ VfsError::DamagedPage { .. }) => {
+                looks_like_page(&page, page_count).then_some(error)
             }
+            _ => None,
+        };
+        let mut recent = file.sums().recent_pages();
+        recent
+            .retain(|number| (1..=page_count).contains(number) && other_version(*number).is_some());
+        if recent.len() >= OTHER_VERSIONS_MIN {
+            // Pages in the WAL may be torn in the file, which does no harm.
+            let sample = (1..=page_count).step_by(page_count.div_ceil(SAMPLE_PAGES_MAX) as usize);
+            let mut numbers = BTreeSet::from_iter(sample.chain(recent));
+            numbers.retain(|number| past.in_wal(*number..number + 1).is_empty());
+            let mut errors = numbers.into_iter().filter_map(other_version);
+            errors.nth(OTHER_VERSIONS_MIN - 1).map_or(Ok(()), Err)?;
         }
         self.content_digest(at)
     }

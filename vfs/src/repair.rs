@@ -125,6 +125,11 @@ impl Database {
         self.inner.file.has_lost_its_name() && self.inner.require_present().is_ok()
     }
 
+    /// Whether the file has no name any more.
+    pub fn is_deleted(&self) -> bool {
+        self.inner.file.is_deleted()
+    }
+
     /// The size that the file has, unless it was truncated.
     pub fn expected_file_bytes(&self) -> u64 {
         self.inner.file.bytes()

@@ -169,8 +169,9 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
 fn explain_missing((database, path): (&str, PathBuf)) -> String {
     let cause = match path.exists() {
         true => {
-            "belongs to a later database of that name, whose creation is lost. To keep that one, \
-             copy the file now, and load it afterwards with `ringlite restore`"
+            "is marked as another database's, such as an earlier or later one of that name, and is \
+             moved to the copies, from where `ringlite restore` can load it. If you have copied \
+             the right file over another one, do not confirm: first start the node once"
         }
         false => {
             "is missing, perhaps because its drop is lost with the log. If the file was removed by \

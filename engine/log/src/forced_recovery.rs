@@ -530,9 +530,11 @@ impl ForcedRecovery {
 
     /// Moves the database files that the manifest does not list. If their creation is lost with the
     /// log, a new database of the same name would overwrite them. Otherwise the log recreates them.
+    /// It also moves any file that has the name of a database which is dropped as missing.
     fn keep_unlisted_files(&self, kept: &Path) -> Result<(), StorageError> {
         let is_listed = |name: &str| {
-            let mut databases = self.recovered.manifest.databases.iter();
+            let databases = self.recovered.manifest.databases.iter();
+            let mut databases = databases.filter(|it| self.missing.iter().all(|at| at.id != it.id));
             let suffix_of = |it: &DatabaseFile| name.strip_prefix(it.name.as_str());
             databases.any(|it| suffix_of(it).is_some_and(|it| DATABASE_FILE_SUFFIXES.contains(&it)))
         };
@@ -588,7 +590,7 @@ fn seceded(root: &Path, mut identity: Identity) -> Result<Identity, StorageError
 }
 
 /// The databases of the manifest that a leader would stop for: their file is missing, or is that of
-/// a later database of the same name, and no remaining entry drops or replaces them.
+/// another database, and no remaining entry drops or replaces them.
 fn missing_files(
     directory: &ShardDirectory,
     recovered: &Recovered,

@@ -496,6 +496,8 @@ pub enum DatabaseEffect {
         name: String,
         /// The size of its pages.
         page_size: PageSize,
+        /// Whether a digest will identify the file. Its id attribute is then ignored.
+        has_digest: bool,
     },
     /// Create the file of a database and open it. Respond with [`Input::Opened`].
     Create {

@@ -2,7 +2,7 @@
 //!
 //! A name can be reused for another database, and a node can crash before the next manifest records
 //! that. The file is then newer than the manifest's entry for its name. The attribute is set before
-//! the file gets its name, so it always identifies the file.
+//! the file gets its name, so it identifies the file, unless that is overwritten in place.
 
 use std::fs::File;
 use std::io;
@@ -27,6 +27,19 @@ pub fn set(file: &File, id: u64) -> io::Result<()> {
 /// assumed to be the database that its name indicates.
 pub fn belongs_to_another(path: &Path, id: u64) -> io::Result<bool> {
     Ok(get(path)?.is_some_and(|mark| mark != id))
+}
+
+/// Corrects the mark of a file that is known to be this database. A file that was overwritten in
+/// place has kept its earlier one.
+pub fn correct(path: &Path, id: u64) {
+    if belongs_to_another(path, id).unwrap_or(false)
+        && let Err(error) = File::open(path).and_then(|file| set(&file, id))
+    {
+        warn!(
+            "cannot correct the id attribute of {}: {error}",
+            path.display()
+        );
+    }
 }
 
 /// Whether the file is marked with this id.

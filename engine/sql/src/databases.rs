@@ -18,8 +18,8 @@ use ringlite_vfs::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use super::Sql;
 use super::restore::RestoreFile;
+use super::{Sql, io_error};
 use ringlite_runtime::database_mark;
 
 /// How long a restart of a WAL waits for readers on other threads.
@@ -36,7 +36,8 @@ impl Sql {
                 id,
                 name,
                 page_size,
-            } => return self.open_database(id, &name, page_size),
+                has_digest,
+            } => return self.open_database(id, &name, page_size, has_digest),
             DatabaseEffect::Create {
                 id,
                 name,
@@ -48,11 +49,7 @@ impl Sql {
                 survey,
             } => return Ok(self.compute_digest(database, at, survey)),
             DatabaseEffect::FileChecked { database, is_right } => {
-                // Its connections may have cached pages that a repair replaces.
-                let wrong = self.databases.get(&database).filter(|_| !is_right);
-                if let Some(to) = wrong.map(Database::commit_point) {
-                    return self.perform(DatabaseEffect::RollBack { database, to });
-                }
+                return self.file_checked(database, is_right);
             }
             DatabaseEffect::BeginRestore { restore } => self.begin_restore(restore)?,
             DatabaseEffect::WriteRestore { restore, bytes } => self.write_restore(restore, bytes),
@@ -88,6 +85,19 @@ impl Sql {
             }
         }
         Ok(None)
+    }
+
+    fn file_checked(&mut self, id: DatabaseId, is_right: bool) -> Result<Option<Input>, VfsError> {
+        let Some(database) = self.databases.get(&id) else {
+            return Ok(None);
+        };
+        if is_right {
+            database_mark::correct(&self.directory.join(database.name()), id.0.0);
+            return Ok(None);
+        }
+        // Its connections may have cached pages that a repair replaces.
+        let to = database.commit_point();
+        self.perform(DatabaseEffect::RollBack { database: id, to })
     }
 
     fn compute_digest(
@@ -159,21 +169,17 @@ impl Sql {
 
     /// Opens an existing database after a restart. Its file may lack pages that are still in the
     /// log, and need not even be a valid database. Returns `None` if a log entry has removed the
-    /// file, or if it already belongs to a later database of the same name.
+    /// file, or if it has no digest and is marked as another database's.
     pub(crate) fn open_database(
         &mut self,
         id: DatabaseId,
         name: &str,
         page_size: PageSize,
+        has_digest: bool,
     ) -> Result<Option<Input>, VfsError> {
         let path = self.directory.join(name);
-        let belongs_to_another =
-            database_mark::belongs_to_another(&path, id.0.0).map_err(|source| VfsError::Io {
-                operation: "examine",
-                path,
-                source,
-            })?;
-        if belongs_to_another {
+        let belongs_to_another = database_mark::belongs_to_another(&path, id.0.0);
+        if belongs_to_another.map_err(io_error("examine", &path))? && !has_digest {
             debug!("the file of database {name:?} has already been replaced");
             return Ok(None);
         }
@@ -247,7 +253,12 @@ impl Sql {
         self.discard_staged(id);
         let removed = self.databases.remove(&id);
         if let Some(database) = &removed {
-            self.vfs.remove(database.name())?;
+            let path = self.directory.join(database.name());
+            // The file of a later database may be the only copy, if the log has lost its creation.
+            match database_mark::belongs_to_another(&path, id.0.0) {
+                Ok(true) => self.vfs.close(database.name()),
+                _ => self.vfs.remove(database.name())?,
+            }
         }
         Ok(removed)
     }
@@ -287,6 +298,7 @@ impl Sql {
 
     /// Creates the temporary file of a restore.
     pub(crate) fn begin_restore(&mut self, restore: RestoreId) -> Result<(), VfsError> {
+        self.restore_directories()?;
         let file = RestoreFile::create(&self.temporary_directory, restore)?;
         self.restores.insert(restore, file);
         Ok(())

@@ -643,42 +643,18 @@ fn capture<'a>(databases: impl Iterator<Item = &'a SessionDatabase>) -> Vec<(Dat
     captures.collect()
 }
 
-/// Removes the files in `directory` whose names match.
-fn remove_files(directory: &Path, matches: impl Fn(&str) -> bool) -> Result<(), VfsError> {
-    let failed = |source| VfsError::Io {
-        operation: "list",
-        path: directory.to_owned(),
-        source,
-    };
-    for file in std::fs::read_dir(directory).map_err(failed)? {
-        let file = file.map_err(failed)?;
-        if file.file_name().to_str().is_some_and(&matches) {
-            remove_file(&file.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes a file, if it exists.
-fn remove_file(path: &Path) -> Result<(), VfsError> {
-    match std::fs::remove_file(path) {
-        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(VfsError::Io {
-            operation: "remove",
-            path: path.to_owned(),
-            source,
-        }),
-        _ => Ok(()),
-    }
-}
-
 fn sync_directory(path: &Path) -> Result<(), VfsError> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .map_err(|source| VfsError::Io {
-            operation: "sync",
-            path: path.to_owned(),
-            source,
-        })
+    let synced = File::open(path).and_then(|directory| directory.sync_all());
+    synced.map_err(io_error("sync", path))
+}
+
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> VfsError {
+    let path = path.to_owned();
+    move |source| VfsError::Io {
+        operation,
+        path,
+        source,
+    }
 }
 
 #[cfg(test)]

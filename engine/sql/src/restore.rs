@@ -14,6 +14,8 @@ use ringlite_vfs::{PageSumsBuilder, VfsError};
 
 use ringlite_runtime::database_mark;
 
+use super::io_error;
+
 /// The prefix of the temporary files.
 const PREFIX: &str = "restore-";
 /// The maximum number of chunks that wait to be written. The sender of a file waits while there are
@@ -148,16 +150,13 @@ fn write_all(
 
 /// Removes the files of restores that a restart has interrupted.
 pub(super) fn remove_leftovers(directory: &Path) -> Result<(), VfsError> {
-    super::remove_files(directory, |name| name.starts_with(PREFIX))
-}
-
-fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VfsError {
-    let path = path.to_owned();
-    move |source| VfsError::Io {
-        operation,
-        path,
-        source,
+    for file in directory.read_dir().map_err(io_error("list", directory))? {
+        let file = file.map_err(io_error("list", directory))?;
+        if file.file_name().to_string_lossy().starts_with(PREFIX) {
+            std::fs::remove_file(file.path()).map_err(io_error("remove", &file.path()))?;
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

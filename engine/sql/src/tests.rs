@@ -73,7 +73,7 @@ fn a_file_is_not_opened_for_an_earlier_database_of_the_same_name() {
     let path = directory.path().to_owned();
     let mut sql = Sql::new(path.clone(), path).unwrap();
     let mut opens = |index, name| {
-        let opened = sql.open_database(id(index), name, PageSize::DEFAULT);
+        let opened = sql.open_database(id(index), name, PageSize::DEFAULT, false);
         opened.unwrap().is_some()
     };
     assert!(!opens(5, "app"));
@@ -87,7 +87,7 @@ fn a_file_without_a_mark_is_identified_by_its_name() {
     let (directory, mut sql) = sql();
     let page = ringlite_vfs::first_page(PageSize::DEFAULT);
     ringlite_vfs::create_database_file(directory.path(), "copy", &page).unwrap();
-    let opened = sql.open_database(id(5), "copy", PageSize::DEFAULT);
+    let opened = sql.open_database(id(5), "copy", PageSize::DEFAULT, false);
     assert!(opened.unwrap().is_some());
 }
 

@@ -1,14 +1,15 @@
 //! Protects files that belong to no database, such as those that an operator has copied in.
 
 use std::collections::HashSet;
-use std::fs::create_dir;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_runtime::set_aside::SetAside;
 use ringlite_vfs::{Database, VfsError, holds_data, is_companion, seems_to_match_checksums};
 
-use super::Sql;
+use super::{Sql, io_error};
 
 impl Sql {
     /// Sets the last entry that the log had at the start.
@@ -24,14 +25,28 @@ impl Sql {
 
     /// Prepares the creation of a database's file.
     pub(crate) fn free_name(&self, name: &str, is_leftover: bool) -> Result<(), VfsError> {
-        // An operator may have removed the directory while the node runs.
-        if let (Ok(()), Some(parent)) = (create_dir(&self.directory), self.directory.parent()) {
-            super::sync_directory(parent)?;
-        }
+        self.restore_directories()?;
         if !is_leftover {
             self.set_aside(name)?;
         }
         self.vfs.remove(name)
+    }
+
+    /// Creates directories again that an operator has removed while the node runs. Otherwise the
+    /// node would stop, and lose its open files. A data directory that was only moved is complete,
+    /// and must not get a second part.
+    pub(crate) fn restore_directories(&self) -> Result<(), VfsError> {
+        for path in [&self.directory, &self.temporary_directory] {
+            let is_deleted = !path.exists() && self.databases.values().any(Database::is_deleted);
+            let created = DirBuilder::new()
+                .recursive(is_deleted)
+                .mode(0o700)
+                .create(path);
+            if let (Ok(()), Some(parent)) = (created, path.parent()) {
+                super::sync_directory(parent)?;
+            }
+        }
+        Ok(())
     }
 
     /// Sets aside the unknown files that a snapshot with the databases `new` would remove.
@@ -50,10 +65,7 @@ impl Sql {
             return Ok(());
         }
         let moved = SetAside::of(&self.directory).move_unlisted(name);
-        moved.map_err(|source| VfsError::Io {
-            operation: "set aside the unknown file",
-            path: self.directory.join(name),
-            source,
-        })
+        let path = self.directory.join(name);
+        moved.map_err(io_error("set aside the unknown file", &path))
     }
 }

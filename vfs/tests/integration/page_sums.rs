@@ -255,6 +255,15 @@ fn an_older_file_of_the_same_length_fails_its_check_but_corruption_does_not() {
     }
     std::fs::write(&file, older).unwrap();
     assert!(database.checked_digest(&at).is_err());
+
+    // As after a crash: the pages that were changed last are in the WAL, and then all of them.
+    let pages = (1..).map(PageNumber).zip(right.chunks(512).map(Page::from));
+    let pages = Vec::from_iter(pages);
+    let (count, last) = (pages.len() as u32, &pages[pages.len() / 4..]);
+    let at = database.apply(last, count).unwrap();
+    assert!(database.checked_digest(&at).is_err());
+    let at = database.apply(&pages, count).unwrap();
+    assert_eq!(database.checked_digest(&at).unwrap(), digest);
 }
 
 #[test]

@@ -114,6 +114,7 @@ impl Catalogue {
                         id: database.id,
                         name: database.name.clone(),
                         page_size: database.page_size,
+                        has_digest: database.digest.is_some(),
                     }
                     .into(),
                 );

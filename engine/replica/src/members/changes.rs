@@ -485,7 +485,7 @@ fn step_to_details(context: &Context, member: &Member, wanted: &Member) -> Resul
     let id = member.id;
     if wanted.is_read_replica() && member.role == MemberRole::Voter {
         return Err(rejected(format!(
-            "{} is a voter: assign it the role standby before you start it with --read-replica",
+            "{} is a voter: start it without --read-replica, or first assign it the role standby",
             member.node_address()
         )));
     }

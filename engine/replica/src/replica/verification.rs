@@ -165,7 +165,10 @@ impl Replica {
         // Pending changes would mix with the pages of another state.
         if (lost.iter()).any(|file| !file.is_vouched_for || file.has_pending_changes) {
             // All at once, because the checksums that this start has rebuilt vouch for nothing.
-            let reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
+            let mut reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
+            if has_standby {
+                reason += ". But if a standby has the data, drop nothing, and recover that node";
+            }
             return context.effects.push_back(Effect::Halt { reason });
         }
         // Without a digest the files are right, and the next survey logs their own.
@@ -191,8 +194,9 @@ fn refusal(file: &WrongFile) -> String {
             let remedy = match file.has_pending_changes {
                 true => "If only the checksums are wrong, remove them".to_owned(),
                 false => format!(
-                    "If {name} is not empty and passes SQLite's integrity_check, and you accept \
-                     the loss of the changes that it lacks, remove {name}.sum"
+                    "If {name} is in WAL mode, has pages of {} bytes and passes integrity_check, \
+                     and you accept the loss of the changes that it lacks, remove {name}.sum",
+                    file.page_size.bytes()
                 ),
             };
             format!(

@@ -1,9 +1,10 @@
-//! Files in the directory of the databases that belong to none of them.
+//! Files that an operator has copied into a data directory, and directories that were replaced.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ringlite_tests::nodes::Nodes;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use super::{PROGRAM, SUFFIXES, assert_rows, cluster, path_of, read, session, wait_for_log, write};
 
@@ -94,4 +95,35 @@ fn a_snapshot_sets_a_file_aside_that_was_copied_in() {
     let kept = Vec::from_iter(set_aside(&nodes, 2).read_dir().unwrap().flatten());
     assert_eq!(kept.len(), 1);
     assert_eq!(std::fs::read(kept[0].path()).unwrap(), b"pages");
+}
+
+/// The files keep the id attribute that they had before they were overwritten.
+#[test]
+fn a_directory_that_was_overwritten_in_place_opens() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let (path, attribute) = (path_of(&nodes, 0, "app"), "user.ringlite.database");
+    let mark = || {
+        let mut value = [0; 8];
+        getxattr(&path, attribute, &mut value).unwrap();
+        value
+    };
+    let own = mark();
+    setxattr(&path, attribute, &[1; 8], XattrFlags::empty()).unwrap();
+    nodes.restart(0);
+    assert_rows(&nodes, 100);
+    assert_eq!(mark(), own);
+}
+
+#[test]
+fn a_node_whose_directory_was_deleted_keeps_running_until_its_data_is_saved() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    let (address, copy) = (&nodes.nodes[0].address, directory.path().join("copy"));
+    std::fs::remove_dir_all(&nodes.nodes[0].data).unwrap();
+    session(&nodes, "new");
+    run(&["backup", address, "app"], &copy);
+    run(&["restore", "--replace", address, "app"], &copy);
+    assert_rows(&nodes, 100);
 }

@@ -71,7 +71,6 @@ def test_a_failed_migration_leaves_nothing(engine: sa.Engine, config: Config) ->
     assert scalar(engine, "SELECT version_num FROM alembic_version") == 1
 
 
-@pytest.mark.slow
 def test_migrations_under_concurrent_writes(engine: sa.Engine) -> None:
     config = Config(CONFIG)
     command.upgrade(config, "1")
@@ -91,7 +90,6 @@ def test_migrations_under_concurrent_writes(engine: sa.Engine) -> None:
         writer.result()
 
 
-@pytest.mark.slow
 def test_concurrent_upgrades(engine: sa.Engine) -> None:
     upgrade = [sys.executable, "-m", "alembic", f"--config={CONFIG}", "upgrade", "head"]
     processes = [subprocess.Popen(upgrade) for _ in range(3)]
@@ -99,7 +97,6 @@ def test_concurrent_upgrades(engine: sa.Engine) -> None:
     assert scalar(engine, "SELECT count(*) FROM accounts") == 2
 
 
-@pytest.mark.slow
 def test_transfers_with_the_leader_killed(cluster: Cluster, engine: sa.Engine) -> None:
     command.upgrade(Config(CONFIG), "head")
     done = threading.Event()

@@ -17,8 +17,6 @@ import pytest
 import ringlite
 from nodes import EXAMPLES, TIMEOUT_SECONDS, Cluster, free_address, spawn, until
 
-pytestmark = pytest.mark.slow
-
 EXAMPLE = EXAMPLES / "django"
 
 # The workers inherit an open connection, as they do from an application that queries on import.

@@ -109,6 +109,10 @@ impl MainFile {
         self.page_size
     }
 
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     /// The checksums of its pages.
     pub(crate) fn sums(&self) -> &PageSums {
         &self.sums

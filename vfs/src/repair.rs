@@ -125,6 +125,18 @@ impl Database {
         self.inner.file.has_lost_its_name() && self.inner.require_present().is_ok()
     }
 
+    /// Another handle of the open file with one of the
+    /// [`DATABASE_FILE_SUFFIXES`](crate::DATABASE_FILE_SUFFIXES), which may have lost its name.
+    /// Use it only to read at an offset.
+    ///
+    /// Fails if the process has no file descriptor left.
+    pub fn duplicate_file(&self, suffix: &str) -> std::io::Result<std::fs::File> {
+        match suffix.is_empty() {
+            true => self.inner.file.file().try_clone(),
+            false => self.inner.file.sums().file().try_clone(),
+        }
+    }
+
     /// Whether the file has no name any more.
     pub fn is_deleted(&self) -> bool {
         self.inner.file.is_deleted()

@@ -289,11 +289,8 @@ impl Sql {
     /// Opens the file with a database's name plus `suffix`, to read its raw bytes. `None` if the
     /// database does not exist.
     pub fn open_file(&self, id: DatabaseId, suffix: &str) -> std::io::Result<Option<File>> {
-        let Some(database) = self.databases.get(&id) else {
-            return Ok(None);
-        };
-        let name = format!("{}{suffix}", database.name());
-        File::open(self.directory.join(name)).map(Some)
+        let database = self.databases.get(&id);
+        database.map(|it| it.duplicate_file(suffix)).transpose()
     }
 
     /// Creates the temporary file of a restore.

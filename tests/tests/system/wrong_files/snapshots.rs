@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ringlite_tests::nodes::wait_until;
 
-use super::{cluster, path_of, read, session};
+use super::{cluster, path_of, read, session, wait_for_log};
 
 fn check(spoil: fn(&Path)) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -49,4 +49,17 @@ fn a_truncated_file_is_omitted() {
 #[test]
 fn a_corrupt_page_does_not_replace_the_right_one() {
     check(|path| open(path).write_all_at(b"corrupt", 5 * 4096).unwrap());
+}
+
+#[test]
+fn a_file_that_was_deleted_while_the_leader_runs_is_still_sent() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    nodes.restart(0);
+    session(&nodes, "app");
+    fs::remove_file(path_of(&nodes, 0, "app")).unwrap();
+    let new = nodes.join();
+    wait_for_log(&nodes, new, "was installed", 1);
+    nodes.assert_identical("app");
 }

@@ -235,6 +235,17 @@ fn two_running_copies_of_a_member_are_reported() {
     nodes.restart(2);
     nodes.restart(copy);
     wait_for_warning(&nodes, 0, "runs twice");
+
+    // The original gets its place back once the copy is stopped.
+    let is_listed = |nodes: &Nodes, number: usize| {
+        let address = &nodes.nodes[number].address;
+        wait_for_status(nodes, 0, |status| {
+            status["members"].to_string().contains(address)
+        });
+    };
+    is_listed(&nodes, copy);
+    nodes.kill(copy);
+    is_listed(&nodes, 2);
 }
 
 /// Below format level 10, it cannot fetch the file.

@@ -42,6 +42,7 @@ use ringlite_sql::Sql;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two attempts to report this node's details to the leader.
 const INTRODUCE_RETRY_AFTER: Duration = Duration::from_millis(500);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The first voter of a new cluster starts an election after this many ticks, and each further
 /// voter this many ticks later than the one before.
 const FIRST_TIMEOUT_TICKS: u32 = 5;
@@ -553,13 +554,32 @@ fn initial_member(member: &ringlite_log::KnownMember) -> ringlite_raft::Member {
     }
 }
 
-/// Introduces this node once. A managed node repeats that whenever it is added again.
+/// Introduces this node. A managed node repeats that whenever it is added again.
 async fn keep_introduced(shard: Rc<Shard>, introduction: Introduction, gateway: Rc<Gateway>) {
     loop {
         introduce_changes(&shard, &introduction).await;
         match &gateway.managed {
             Some(node) => drop(node.invitations.next().await),
-            None => return,
+            None => return keep_address(&shard, introduction.address).await,
+        }
+    }
+}
+
+/// Reports this node's address again if the cluster lists another one, as it does after a copy of
+/// this node has run.
+async fn keep_address(shard: &Shard, address: String) {
+    let introduction = Introduction {
+        address,
+        ..Introduction::default()
+    };
+    while !introduction.address.is_empty() {
+        executor::sleep(ADDRESS_CHECK_INTERVAL).await;
+        // A spare receives no entries, so its own list may be outdated.
+        let own = shard.own_member().filter(|it| it.role.replicates());
+        if own.is_some_and(|it| it.address != introduction.address)
+            && let Err(error) = shard.introduce(&introduction).await
+        {
+            debug!("cannot report this node's address again: {error}");
         }
     }
 }

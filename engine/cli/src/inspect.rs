@@ -120,7 +120,10 @@ fn print_tables(out: &mut impl Write, found: &Inspection) -> io::Result<()> {
     let header = ["name", "id", "page size", "applied", "target", "file bytes"];
     print_table(out, &header, databases)?;
     for name in &found.unknown_files {
-        writeln!(out, "no manifest names the file {name:?}")?;
+        writeln!(
+            out,
+            "no manifest names the file {name:?}; the log may create its database"
+        )?;
     }
     out.flush()
 }

@@ -42,7 +42,11 @@ impl NodeStatus {
             self.webhook = Some(webhook.clone());
         }
         let voters = self.first.voters(MemberStatus::is_reachable);
-        self.losses_survived = Some(voters.failures_tolerated());
+        // A removed node may list members that the cluster no longer has.
+        self.losses_survived = Some(match self.first.removed {
+            true => 0,
+            false => voters.failures_tolerated(),
+        });
     }
 
     /// Summarises the cluster's health. Returns `None` for the status of a single node, whose

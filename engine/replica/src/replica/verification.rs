@@ -166,6 +166,9 @@ impl Replica {
         if (lost.iter()).any(|file| !file.is_vouched_for || file.has_pending_changes) {
             // All at once, because the checksums that this start has rebuilt vouch for nothing.
             let mut reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
+            if lost.iter().any(|file| file.name == crate::USERS_DATABASE) {
+                reason += ". The users cannot be restored, so add them again";
+            }
             if has_standby {
                 reason += ". But if a standby has the data, drop nothing, and recover that node";
             }

@@ -49,7 +49,14 @@ impl Health {
             .iter()
             .filter(|it| before.binary_search(&it.id).is_err())
         {
-            let state = file.commit_point.map_or("is missing", |_| "is wrong");
+            let state = match file.commit_point {
+                None => "is missing",
+                Some(_) if file.is_vouched_for && !file.has_pending_changes => {
+                    "is wrong, and had no checksums: a node without other members accepts it as \
+                     it is, and loses the changes that it lacks"
+                }
+                Some(_) => "is wrong",
+            };
             error!("{prefix}the file of database {:?} {state}", file.name);
         }
         if before.is_empty() != files.is_empty() {

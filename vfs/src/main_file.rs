@@ -201,7 +201,7 @@ impl MainFile {
         let mut corrupt = numbers.filter(|it| stored.checksum(*it) != rebuilt.checksum(*it));
         if let Some(first) = corrupt.next() {
             self.sums
-                .store(&rebuilt, first..=corrupt.last().unwrap_or(first))?;
+                .store(&rebuilt, first..=corrupt.next_back().unwrap_or(first))?;
             tracing::warn!("the checksum of page {first} of {path} is corrupt, and was rebuilt");
         }
         Ok(rebuilt)

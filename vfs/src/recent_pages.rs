@@ -12,7 +12,7 @@ use crate::error::VfsError;
 use crate::frames::NewestFrame;
 use crate::header::CommitPoint;
 use crate::page::PageNumber;
-use crate::page_sums::PageSums;
+use crate::page_sums::{PageSums, block_of};
 
 const ATTRIBUTE: &str = "user.ringlite.recent";
 /// So many fit into an inode of ext4, and need no block of their own.
@@ -21,6 +21,8 @@ const PAGES_MAX: usize = 12;
 const OTHER_VERSIONS_MIN: usize = 2;
 /// The most pages that are read to confirm a suspicion.
 const SAMPLE_PAGES_MAX: u32 = 1_024;
+/// That of CRC-32, with its bits reversed.
+const CRC_POLYNOMIAL: u32 = 0xedb8_8320;
 /// The first byte of each kind of B-tree page (fileformat2.html, section 1.6), and that of page 1.
 const PAGE_TYPES: [u8; 5] = [2, 5, 10, 13, b'S'];
 
@@ -33,7 +35,9 @@ impl Database {
         let mut page = vec![0; self.page_size().as_usize()];
         let mut other_version = |number| match file.read_page(PageNumber(number), &mut page) {
             Err(error @ VfsError::DamagedPage { .. }) => {
-                looks_like_page(&page, page_count).then_some(error)
+                let block = file.sums().read_verified(block_of(PageNumber(number)))?;
+                let is_flipped = has_one_wrong_byte(&page, block.checksum(PageNumber(number)));
+                (looks_like_page(&page, page_count) && !is_flipped).then_some(error)
             }
             _ => None,
         };
@@ -56,6 +60,20 @@ impl Database {
 fn looks_like_page(page: &[u8], page_count: u32) -> bool {
     let next = u32::from_be_bytes([page[0], page[1], page[2], page[3]]);
     (PAGE_TYPES.contains(&page[0]) || next <= page_count) && page.iter().any(|byte| *byte != 0)
+}
+
+/// Whether changing one byte would give the page this CRC-32, as after a flipped bit. A CRC is
+/// linear, so running its register backwards from the difference arrives at that byte's error.
+fn has_one_wrong_byte(page: &[u8], checksum: u32) -> bool {
+    let back = |state: u32, _| match state >> 31 {
+        0 => state << 1,
+        _ => (state ^ CRC_POLYNOMIAL) << 1 | 1,
+    };
+    let mut state = crc32fast::hash(page) ^ checksum;
+    (0..page.len()).any(|_| {
+        state = (0..u8::BITS).fold(state, back);
+        state <= u32::from(u8::MAX)
+    })
 }
 
 impl PageSums {

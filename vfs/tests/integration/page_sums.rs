@@ -244,10 +244,9 @@ fn an_older_file_of_the_same_length_fails_its_check_but_corruption_does_not() {
     let (at, right) = (database.commit_point(), std::fs::read(&file).unwrap());
     assert_eq!(older.len(), right.len());
     let digest = database.checked_digest(&at).unwrap();
-    for offset in (0..right.len() as u64).step_by(512) {
-        flip(&file, offset + 300, 0);
+    for page in 0..right.len() as u64 / 512 {
+        flip(&file, page * 512 + page * 7 % 512, page as u8 % 8);
         assert_eq!(database.checked_digest(&at).unwrap(), digest);
-        flip(&file, offset + 300, 0);
     }
     for garbage in [0, 0xff] {
         std::fs::write(&file, vec![garbage; right.len()]).unwrap();

@@ -1,5 +1,5 @@
-//! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`]. So it
-//! does with the first node of a cluster, if that is reset to the image from which it began.
+//! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`]. It also
+//! stops the first node of a cluster, if that is reset to the image from which it began.
 
 use std::cell::Cell;
 use std::rc::Rc;

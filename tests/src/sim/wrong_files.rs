@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// No node takes a right file for a wrong one. The file of a dropped database may be missing,
-    /// or under repair, until the node has applied the drop again.
+    /// replaced by a later one's, or under repair, until the node has applied the drop again.
     pub(super) fn check_wrong_files(&mut self, at: usize) {
         let replica = self.nodes[at].running().replica();
         assert!(
@@ -167,7 +167,9 @@ impl Cluster {
         }
         for file in self.nodes[at].running().replica().wrong_files() {
             let may_be_dropped = [FLEETING, RESTORED].contains(&file.name.as_str());
-            if may_be_dropped && file.commit_point.is_none() {
+            let path = self.nodes[at].disk.files.directory.join(&file.name);
+            let is_replaced = id_attribute(&path).is_some_and(|id| id > file.id.0.0);
+            if may_be_dropped && (file.commit_point.is_none() || is_replaced) {
                 self.mistakes.dropped.insert((at, file.id));
             }
             assert!(
@@ -193,6 +195,12 @@ impl Cluster {
         };
         (0..self.nodes.len()).filter(has_one).collect()
     }
+}
+
+fn id_attribute(path: &Path) -> Option<u64> {
+    let mut value = [0; 8];
+    rustix::fs::getxattr(path, "user.ringlite.database", &mut value).ok()?;
+    Some(u64::from_le_bytes(value))
 }
 
 /// It skips a file in the middle of a checkpoint, because no corrupt pages are repaired here.

@@ -36,7 +36,7 @@ impl Database {
         let mut other_version = |number| match file.read_page(PageNumber(number), &mut page) {
             Err(error @ VfsError::DamagedPage { .. }) => {
                 let block = file.sums().read_verified(block_of(PageNumber(number)))?;
-                let is_flipped = has_one_wrong_byte(&page, block.checksum(PageNumber(number)));
+                let is_flipped = has_one_wrong_bit(&page, block.checksum(PageNumber(number)));
                 (looks_like_page(&page, page_count) && !is_flipped).then_some(error)
             }
             _ => None,
@@ -62,9 +62,9 @@ fn looks_like_page(page: &[u8], page_count: u32) -> bool {
     (PAGE_TYPES.contains(&page[0]) || next <= page_count) && page.iter().any(|byte| *byte != 0)
 }
 
-/// Whether changing one byte would give the page this CRC-32, as after a flipped bit. A CRC is
-/// linear, so running its register backwards from the difference arrives at that byte's error.
-fn has_one_wrong_byte(page: &[u8], checksum: u32) -> bool {
+/// Whether flipping one bit would give the page this CRC-32. A CRC is linear, so running its
+/// register backwards from the difference arrives at the error in that bit's byte.
+fn has_one_wrong_bit(page: &[u8], checksum: u32) -> bool {
     let back = |state: u32, _| match state >> 31 {
         0 => state << 1,
         _ => (state ^ CRC_POLYNOMIAL) << 1 | 1,
@@ -72,7 +72,7 @@ fn has_one_wrong_byte(page: &[u8], checksum: u32) -> bool {
     let mut state = crc32fast::hash(page) ^ checksum;
     (0..page.len()).any(|_| {
         state = (0..u8::BITS).fold(state, back);
-        state <= u32::from(u8::MAX)
+        state <= u32::from(u8::MAX) && state.is_power_of_two()
     })
 }
 

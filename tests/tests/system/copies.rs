@@ -4,6 +4,7 @@ use std::process::Command;
 
 use ringlite::Client;
 use ringlite_tests::nodes::{Nodes, wait_until};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::http::status_of;
@@ -235,16 +236,33 @@ fn two_running_copies_of_a_member_are_reported() {
     nodes.restart(2);
     nodes.restart(copy);
     wait_for_warning(&nodes, 0, "runs twice");
+}
 
-    // The original gets its place back once the copy is stopped.
+#[test]
+fn a_member_gets_its_address_back_once_its_copy_is_stopped() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = three_voters(directory.path(), &[]);
+    nodes.stop(2);
+    let copy = copy_of(&mut nodes, 2);
+    nodes.restart(2);
+    wait_for_status(&nodes, 2, |status| status["leader"].is_object());
+    // Lets it report its address for this start.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     let is_listed = |nodes: &Nodes, number: usize| {
         let address = &nodes.nodes[number].address;
         wait_for_status(nodes, 0, |status| {
             status["members"].to_string().contains(address)
         });
     };
+    nodes.signal(2, Signal::STOP);
+    nodes.restart(copy);
     is_listed(&nodes, copy);
     nodes.kill(copy);
+    nodes.signal(2, Signal::CONT);
+    // The entries that the copy has acknowledged reach the member only with the next one.
+    let mut client = nodes.leader();
+    client.open("app").unwrap();
+    client.execute("INSERT INTO t VALUES (1)", &[]).unwrap();
     is_listed(&nodes, 2);
 }
 

@@ -42,7 +42,8 @@ use ringlite_sql::Sql;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two attempts to report this node's details to the leader.
 const INTRODUCE_RETRY_AFTER: Duration = Duration::from_millis(500);
-const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const ADDRESS_CHECK_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const ADDRESS_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(16);
 /// The first voter of a new cluster starts an election after this many ticks, and each further
 /// voter this many ticks later than the one before.
 const FIRST_TIMEOUT_TICKS: u32 = 5;
@@ -572,14 +573,17 @@ async fn keep_address(shard: &Shard, address: String) {
         address,
         ..Introduction::default()
     };
+    let mut interval = ADDRESS_CHECK_INTERVAL_MIN;
     while !introduction.address.is_empty() {
-        executor::sleep(ADDRESS_CHECK_INTERVAL).await;
+        executor::sleep(interval).await;
         // A spare receives no entries, so its own list may be outdated.
         let own = shard.own_member().filter(|it| it.role.replicates());
-        if own.is_some_and(|it| it.address != introduction.address)
-            && let Err(error) = shard.introduce(&introduction).await
-        {
-            debug!("cannot report this node's address again: {error}");
+        if own.is_some_and(|it| it.address != introduction.address) {
+            // While both run, each report changes the configuration.
+            interval = (2 * interval).min(ADDRESS_CHECK_INTERVAL_MAX);
+            if let Err(error) = shard.introduce(&introduction).await {
+                debug!("cannot report this node's address again: {error}");
+            }
         }
     }
 }

@@ -23,13 +23,17 @@ fn surveying() -> (TestNode, SessionId, DigestReport) {
         node.wait(1);
         node.commit_all();
     }
+    let report = agreeing_report(&node);
+    (node, session, report)
+}
+
+fn agreeing_report(node: &TestNode) -> DigestReport {
     let database = node.replica().find_database("app").unwrap();
-    let report = DigestReport {
+    DigestReport {
         index: node.last(),
         database,
-        digest: digest_of(&node, database),
-    };
-    (node, session, report)
+        digest: digest_of(node, database),
+    }
 }
 
 fn digest_of(node: &TestNode, id: DatabaseId) -> ContentDigest {
@@ -45,13 +49,7 @@ fn reported(node: &mut TestNode, from: u64, report: DigestReport) {
 pub(super) fn agree(node: &mut TestNode) {
     node.wait(1);
     node.commit_all();
-    let database = node.replica().find_database("app").unwrap();
-    let report = DigestReport {
-        index: node.last(),
-        database,
-        digest: digest_of(node, database),
-    };
-    reported(node, 2, report);
+    reported(node, 2, agreeing_report(node));
     node.commit_all();
 }
 

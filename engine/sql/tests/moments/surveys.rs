@@ -119,8 +119,9 @@ fn a_later_leader_sends_a_snapshot_before_its_survey_only_if_it_cannot_commit() 
     let last = node.last();
     node.be_elected();
     reject_as_empty(&mut node, last);
-    assert!(node.snapshots.is_empty());
     node.handle_inputs([(); 5].map(|()| Input::Tick));
-    node.wait(40);
+    node.wait(10);
+    assert!(node.snapshots.is_empty());
+    node.wait(30);
     assert_eq!(node.snapshots.len(), 1);
 }

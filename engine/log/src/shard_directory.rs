@@ -91,7 +91,11 @@ impl ShardDirectory {
     pub fn recover(&self, node: NodeId, alone: bool) -> Result<Recovered, StorageError> {
         let path = self.hard_state();
         let Some(hard_state) = hard_state::load(&self.path())? else {
-            return Err(StorageError::HardStateLost { path });
+            // `ringlite recover` cannot help without a manifest.
+            return Err(match manifest::load(&self.path()) {
+                Err(lost @ StorageError::ManifestLost { .. }) => lost,
+                _ => StorageError::HardStateLost { path },
+            });
         };
         let remedy = "On a single node, run `ringlite recover`";
         self.check_owner(&path, (hard_state.cluster, hard_state.incarnation), remedy)?;

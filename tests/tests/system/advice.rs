@@ -141,7 +141,9 @@ fn recover_does_not_guess_too_few_shards() {
         client.execute("CREATE TABLE t (a)", &[]).unwrap();
     }
     nodes.stop(0);
-    let data = &nodes.nodes[0].data;
+    let data = &nodes.nodes[0].data.clone();
+    fs::remove_dir_all(data.join("shard-2")).unwrap();
+    assert_refuses(&mut nodes, 0, "load a backup");
     fs::remove_file(data.join("identity")).unwrap();
     fs::remove_dir_all(data.join("shard-2")).unwrap();
     assert!(refusal_of_recovery(data).contains("shard-2/manifest"));

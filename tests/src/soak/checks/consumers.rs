@@ -30,8 +30,12 @@ pub(super) fn check(world: &World<'_>, outcome: &Outcome) {
 }
 
 /// Whether a warning is that of a leader with a new disk, which cannot know the rows of a table
-/// that was dropped or renamed before it had mirrored them.
+/// that was dropped or renamed before it had mirrored them, or of a recovered node, which cannot
+/// know what the receiver has.
 pub(super) fn is_unavoidable_loss(world: &World<'_>, warning: &Value) -> bool {
     let troubles = world.troubles.between(Time::ZERO, Time::MAX);
-    troubles.contains(&Trouble::LostDisk) && warning.to_string().contains("had mirrored its rows")
+    let is_excused =
+        |trouble, words| troubles.contains(&trouble) && warning.to_string().contains(words);
+    is_excused(Trouble::LostDisk, "had mirrored its rows")
+        || is_excused(Trouble::Recovery, "the receiver may have rows")
 }

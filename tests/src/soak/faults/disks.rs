@@ -1,10 +1,12 @@
 //! Faults of the nodes' disks.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::Injection;
 use crate::clock::Clock;
@@ -127,14 +129,8 @@ pub(super) fn clone(fault: &mut Injection<'_>) {
     let Some(machine) = standby(world) else {
         return;
     };
-    let copy = tempfile::tempdir_in(world.directory).expect("the directory is writable");
     let _trouble = world.troubles.begin(Trouble::AbsentNode);
-    machine.kill();
-    let mut command = Command::new("cp");
-    command.arg("-aT").arg(machine.data()).arg(copy.path());
-    process::run(&mut command, b"", TIMEOUT).succeeded();
-    fault.start(machine);
-
+    let copy = copy_directory(fault, machine);
     let mut options = world.options(machine.number);
     options.retain(|option| !option.starts_with("--listen="));
     let host = world.network.ip_address(machine.host);
@@ -158,6 +154,34 @@ pub(super) fn clone(fault: &mut Injection<'_>) {
         process::wait(&mut clone, TIMEOUT);
         Clock::clean_up_after(clone.id());
     });
+}
+
+/// The standby is reset to an earlier copy of its directory, and must catch up. A voter would have
+/// forgotten its votes, which is beyond the fault model.
+pub(super) fn older_directory(fault: &mut Injection<'_>) {
+    let Some(machine) = standby(fault.world) else {
+        return;
+    };
+    let _trouble = fault.world.troubles.begin(Trouble::AbsentNode);
+    let older = copy_directory(fault, machine);
+    fault.hold(format_args!("node {}", machine.number));
+    wipe(fault.world, machine);
+    copy_tree(older.path(), &machine.data());
+    fault.start(machine);
+}
+
+/// Kills a node, copies its directory, and starts it again.
+fn copy_directory(fault: &Injection<'_>, machine: &Machine) -> TempDir {
+    let copy = tempfile::tempdir_in(fault.world.directory).expect("the directory is writable");
+    machine.kill();
+    copy_tree(&machine.data(), copy.path());
+    fault.start(machine);
+    copy
+}
+
+fn copy_tree(from: &Path, to: &Path) {
+    let mut command = Command::new("cp");
+    process::run(command.arg("-aT").args([from, to]), b"", TIMEOUT).succeeded();
 }
 
 fn standby<'a>(world: &'a World<'_>) -> Option<&'a Machine> {

@@ -6,6 +6,7 @@ mod consumers;
 mod disks;
 mod network;
 mod processes;
+mod recovery;
 
 use std::fmt::Display;
 use std::thread;
@@ -55,6 +56,18 @@ pub(super) static FAULTS: &[Fault] = &[
     fault("replace-disk", &[Process, Health], disks::replace),
     fault("wrong-file", &[Disk, Process, Health], disks::wrong_file),
     fault("clone", &[Disk, Process, Network, Health], disks::clone).with_standby(),
+    fault(
+        "older-directory",
+        &[Disk, Process, Network, Health],
+        disks::older_directory,
+    )
+    .with_standby(),
+    fault(
+        "recover",
+        &[Disk, Process, Network, Health],
+        recovery::recover,
+    )
+    .without_embedded(),
     fault("clock-jump", &[Clock], clocks::jump),
     fault("boot-in-1970", &[Clock, Process], clocks::boot_in_1970),
     fault("failing-store", &[Store], backup::fail),
@@ -92,6 +105,11 @@ impl Fault {
 
     const fn with_standby(mut self) -> Self {
         self.applies_to = |setup| setup.nodes > 3;
+        self
+    }
+
+    const fn without_embedded(mut self) -> Self {
+        self.applies_to = |setup| !setup.embedded;
         self
     }
 

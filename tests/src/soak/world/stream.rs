@@ -13,6 +13,8 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use super::World;
+use super::troubles::Trouble;
+use crate::soak::journal::Time;
 use crate::soak::tables::Tables;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,6 +28,8 @@ pub(crate) struct Stream {
 struct Copy {
     connection: Connection,
     cursor: Option<String>,
+    /// When the command was started that has made the initial copy.
+    begun: Time,
 }
 
 impl Stream {
@@ -33,7 +37,7 @@ impl Stream {
         Self {
             database,
             is_running: AtomicBool::new(false),
-            copy: Mutex::new(Copy::new()),
+            copy: Mutex::new(Copy::new(Time::ZERO)),
         }
     }
 
@@ -64,7 +68,8 @@ impl Stream {
         }
     }
 
-    /// Runs the command once. Its changes are retained for a day, so it has no reason to exit.
+    /// Runs the command once. Its changes are retained for a day, so only a recovery is a reason
+    /// to exit.
     fn watch(&self, world: &World<'_>, addresses: &str) {
         let cursor = self.copy.lock().unwrap().cursor.clone();
         let mut command = world.command();
@@ -74,7 +79,7 @@ impl Stream {
             None => command.args(["--from", "copy"]),
         };
         if cursor.is_none() {
-            *self.copy.lock().unwrap() = Copy::new();
+            *self.copy.lock().unwrap() = Copy::new(world.journal.now());
         }
         let log = world.directory.join(format!("watch-{}.log", self.database));
         let errors = File::options().create(true).append(true).open(&log);
@@ -96,7 +101,12 @@ impl Stream {
             let log = fs::read_to_string(log).unwrap();
             let (database, cause) = (self.database, log.lines().last().unwrap_or_default());
             let what = format_args!("the consumer of {database} has to start again: {cause}");
-            world.journal.finding("stream end", what);
+            let begun = self.copy.lock().unwrap().begun;
+            let troubles = world.troubles.between(begun, world.journal.now());
+            match troubles.contains(&Trouble::Recovery) && cause.contains("has expired") {
+                true => world.journal.note(what),
+                false => world.journal.finding("stream end", what),
+            }
         }
     }
 
@@ -115,11 +125,15 @@ impl Stream {
 }
 
 impl Copy {
-    fn new() -> Self {
+    fn new(begun: Time) -> Self {
         let connection = Connection::open_in_memory().unwrap();
         connection.execute("PRAGMA foreign_keys = OFF", []).unwrap();
         let cursor = None;
-        Self { connection, cursor }
+        Self {
+            connection,
+            cursor,
+            begun,
+        }
     }
 
     /// A gap or a duplicate makes a change fail, since each must find exactly its old row.

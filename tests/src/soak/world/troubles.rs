@@ -18,6 +18,8 @@ pub(crate) enum Trouble {
     LostObjects(&'static str),
     /// This node runs a cluster of its own, which has taken the backup over.
     Takeover(usize),
+    /// `ringlite recover` makes a new cluster, in which the earlier change cursors have expired.
+    Recovery,
 }
 
 pub(crate) struct Troubles<'a> {

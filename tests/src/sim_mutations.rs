@@ -495,6 +495,10 @@ const MISTAKES: &[Mistake] = &[
                 "a node leads an empty cluster at the address of a member, and is left there",
             ),
             (
+                "BranchNotStarted",
+                "clusters that grow from one image accept each other's nodes",
+            ),
+            (
                 "LogsNotCompared",
                 "a recovered cluster continues from a log that lacks commits",
             ),

@@ -201,7 +201,8 @@ impl Seeker {
         answers: &[Answer],
         clusters: &BTreeSet<u128>,
     ) -> Decision {
-        let is_founded = clusters.contains(&pledge.cluster());
+        // A sole founder replaces the high bits of the id when a second member joins.
+        let is_founded = (clusters.iter()).any(|it| *it as u64 == pledge.cluster() as u64);
         // This node may have returned at another address.
         let is_own = |founder: &Newcomer| founder.incarnation == self.own.incarnation;
         if is_founded && pledge.founders.iter().any(is_own) {

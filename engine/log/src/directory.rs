@@ -1,6 +1,5 @@
 //! Creates, opens and locks a node's data directory.
 
-use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -14,6 +13,7 @@ use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
 use rustix::fs::OFlags;
 
+use super::branch::Branch;
 use super::directory_lock::DirectoryLock;
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
 use super::identity::{self, Claim, ClaimReason, Identity, KnownMember, StoredPledge};
@@ -22,7 +22,7 @@ use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
-use super::{Hint, StorageError, predecessors, set_aside, version_check};
+use super::{StorageError, predecessors, set_aside, version_check};
 
 /// The node that wants to open a directory, according to its options.
 pub struct Owner<'a> {
@@ -51,6 +51,7 @@ impl Owner<'_> {
 pub struct DataDirectory {
     root: PathBuf,
     identity: Identity,
+    branch: Arc<Branch>,
     /// The shard whose log and databases this handle refers to.
     shard: u32,
     segment_bytes: u64,
@@ -104,6 +105,7 @@ impl DataDirectory {
         let directory = Self {
             root: root.to_owned(),
             identity,
+            branch: Branch::new(root),
             shard: 0,
             segment_bytes,
             lock,
@@ -156,6 +158,11 @@ impl DataDirectory {
         &self.identity
     }
 
+    /// The cluster id that replaces the identity's, once the running node has taken one.
+    pub fn branch(&self) -> Arc<Branch> {
+        Arc::clone(&self.branch)
+    }
+
     /// The directory itself.
     pub fn root(&self) -> &Path {
         &self.root
@@ -203,7 +210,7 @@ impl DataDirectory {
     /// alone.
     pub fn give_way(&mut self, claim: Claim) -> Result<(), StorageError> {
         self.identity.gave_way = Some(claim);
-        self.identity.save(&self.root)
+        self.branch.save(&mut self.identity)
     }
 
     /// Saves the node's discovery pledge, or clears it. A pledge fixes the number of shards.
@@ -227,9 +234,6 @@ impl DataDirectory {
         self.create_shards()?;
         for shard in self.shards() {
             shard.form_shard(&formed)?;
-        }
-        if formed.has_bootstrapped_alone() && !formed.is_managed {
-            Hint::PeerHomes.save(&self.root, &BTreeMap::<u64, u32>::new())?;
         }
         formed.save(&self.root)?;
         self.identity = formed;

@@ -317,6 +317,7 @@ impl ForcedRecovery {
         }
         identity.is_half_forced = true;
         identity.save(&root)?;
+        Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
         for (shard, kept) in shards.into_iter().zip(kept) {
             shard.keep_unlisted_files(&kept)?;
             let configuration = shard.sole_member();

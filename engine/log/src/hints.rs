@@ -14,8 +14,8 @@ use ringlite_runtime::executor;
 /// The name of a hint file.
 #[derive(Clone, Copy, Debug)]
 pub enum Hint {
-    /// The [homes](super::Identity::home) of the other members, by incarnation. It is an empty map
-    /// from a bootstrap until the first other member joins, and never again.
+    /// The [homes](super::Identity::home) of the other members, by incarnation. It is empty until
+    /// the node has had a link to one, and again after `ringlite recover`.
     PeerHomes,
     /// The incarnations of the members on which `ringlite recover` was run.
     RecoveredMembers,

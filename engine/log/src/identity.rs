@@ -13,6 +13,7 @@ use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
 use serde::{Deserialize, Serialize};
 
 use super::age::{self, Uptime};
+use super::cluster_id::have_common_origin;
 use super::lineage::Lineage;
 use super::pending_recovery::PendingRecovery;
 use super::{StorageError, shard_directory};
@@ -148,8 +149,8 @@ pub struct Identity {
     /// has no 128-bit numbers.
     #[serde(with = "hexadecimal")]
     pub cluster: Option<u128>,
-    /// The cluster id in the shards' files, if forced recovery has since given the node a new
-    /// cluster.
+    /// The cluster id in the shards' files, if forced recovery or a branch has
+    /// since given the node another one.
     #[serde(default, with = "hexadecimal", skip_serializing_if = "Option::is_none")]
     former_cluster: Option<u128>,
     /// The initial members, or the members when this node joined. The log records later changes.
@@ -317,17 +318,29 @@ impl Identity {
     /// Makes the node the only member of a new cluster. Members of the former cluster may still be
     /// running, with any term, so the two sides must not accept each other's messages.
     pub(super) fn secede(&mut self, new_cluster: u128) {
-        self.former_cluster = self.former_cluster.or(self.cluster);
+        self.change_cluster(new_cluster);
         (self.begun, self.created) = (0, 0);
         (self.gave_way, self.pending_recovery) = (None, None);
-        self.cluster = Some(new_cluster);
         let node = self.node;
         self.members.retain(|member| member.id == node);
     }
 
+    /// Changes the cluster id, but not the owner of the shards' files.
+    pub(super) fn change_cluster(&mut self, cluster: u128) {
+        self.former_cluster = self.former_cluster.or(self.cluster);
+        self.cluster = Some(cluster);
+    }
+
+    /// Whether the node has neither started a branch nor been recovered.
+    pub fn has_first_cluster_id(&self) -> bool {
+        self.former_cluster.is_none()
+    }
+
     /// Whether this node has bootstrapped its cluster alone, and has never been recovered.
     pub fn has_bootstrapped_alone(&self) -> bool {
-        !self.joins && self.members.len() == 1 && self.former_cluster.is_none()
+        let ids = self.former_cluster.zip(self.cluster);
+        let is_recovered = ids.is_some_and(|(former, now)| !have_common_origin(former, now));
+        !self.joins && self.members.len() == 1 && !is_recovered
     }
 
     /// The current time, to compare with `created` and `begun`.

@@ -31,6 +31,8 @@ extern crate ringlite_runtime;
 extern crate ringlite_raft;
 
 mod age;
+pub mod branch;
+pub mod cluster_id;
 mod direct_file;
 mod directory;
 mod directory_lock;

@@ -13,6 +13,7 @@ use ringlite_raft::NodeId;
 use ringlite_replica::{Caller, OwnCluster, is_duplicate, is_young};
 
 use super::handshake::{Hello, Purpose};
+use ringlite_log::cluster_id::have_common_origin;
 use ringlite_log::{Claim, ClaimReason, Identity};
 
 /// Which members of this node's cluster are recognised by another cluster.
@@ -44,28 +45,21 @@ pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Cla
     is_recognised.then(|| claim_in(request, identity))
 }
 
-/// The caller's claim, if it is in this node's own cluster and takes this node for a member. A node
-/// that has always been alone gets such a call only if it runs on an image.
-pub fn claim_to_image(identity: &Identity, request: &Hello) -> Option<Claim> {
-    let is_meant = Some(request.cluster) == identity.cluster
-        && request.target.0 == identity.node
-        && [0, identity.incarnation].contains(&request.target_incarnation);
-    is_meant.then(|| claim_in(request, identity))
-}
-
 fn caller(identity: &Identity, request: &Hello) -> Caller {
     // An application adds a member by id, and may give its address to a node with another id.
     let is_meant = match identity.is_managed {
         true => request.target.0 == identity.node,
         false => request.target_incarnation != 0,
     };
+    let is_related = have_common_origin(request.cluster, identity.cluster.unwrap_or(0));
     Caller {
         cluster: request.cluster,
-        means_member: request.purpose == Purpose::Link && is_meant,
+        means_member: request.purpose == Purpose::Link && is_meant && !is_related,
     }
 }
 
-fn claim_in(request: &Hello, identity: &Identity) -> Claim {
+/// The claim that the sender of `request` has to this node.
+pub fn claim_in(request: &Hello, identity: &Identity) -> Claim {
     Claim {
         reason: ClaimReason::Duplicate,
         member: request.address.clone(),

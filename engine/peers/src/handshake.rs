@@ -4,6 +4,7 @@
 //! The magic number differs from every version word of the client protocol, so one port serves
 //! both.
 
+use ringlite_log::cluster_id::have_common_origin;
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::member::ADDRESS_BYTES_MAX;
 
@@ -287,6 +288,15 @@ impl Hello {
     /// Why the sender rejects the node that sent `request`. Completes the same sentence as
     /// [`Verdict`].
     pub fn reason(&self, request: &Self) -> String {
+        if self.verdict == Verdict::OtherCluster
+            && have_common_origin(self.cluster, request.cluster)
+        {
+            return "the two nodes belong to different clusters, because one of them runs on an \
+                    image or a copy of a directory from before the cluster had other members (to \
+                    join the other's cluster, save a node's data, and start it with an empty data \
+                    directory and --join)"
+                .to_owned();
+        }
         if self.verdict != Verdict::NoCommonVersion {
             return self.verdict.to_string();
         }

@@ -15,6 +15,7 @@ extern crate ringlite_raft;
 #[macro_use]
 extern crate ringlite_runtime;
 
+mod branch;
 pub mod comparison;
 pub mod compression;
 pub mod copies;
@@ -42,6 +43,7 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use duplicate_cluster::Recognition;
@@ -54,6 +56,7 @@ use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::AddressSyntax};
 use seeds::Seed;
 
+use ringlite_log::branch::Branch;
 use ringlite_log::{Claim, DataDirectory, Hint, Identity, KnownMember};
 use ringlite_runtime::executor::{self, Signal};
 use ringlite_runtime::tls::Stream;
@@ -101,6 +104,7 @@ impl Incoming {
 /// The other nodes of a shard's cluster.
 pub struct Peers {
     identity: Identity,
+    branch: Arc<Branch>,
     /// The shard's number, which is the same on all nodes.
     shard: u32,
     /// This node's advertised address.
@@ -116,8 +120,6 @@ pub struct Peers {
     /// The peers' machines and directories, by incarnation; see [`Hello::home`].
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
-    /// Whether this directory is known never to have had another member.
-    has_had_no_member: Cell<bool>,
     recognition: RefCell<Recognition>,
     recovered: RecoveredMembers,
     /// Whether each peer was built with change capture: the reports that have not been taken yet.
@@ -134,12 +136,12 @@ impl Peers {
             incoming: RefCell::default(),
             homes: RefCell::default(),
             homes_changed: Signal::default(),
-            has_had_no_member: Cell::new(false),
             recognition: RefCell::default(),
             recovered: RecoveredMembers::default(),
             capture_reports: RefCell::default(),
             ranking: RefCell::default(),
             identity,
+            branch: Arc::default(),
             shard,
             address,
             transport,
@@ -163,7 +165,7 @@ impl Peers {
         &self.transport
     }
 
-    /// This node's identity.
+    /// This node's identity at its start; see also [`cluster`](Self::cluster).
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -198,11 +200,11 @@ impl Peers {
         new
     }
 
-    /// Loads the hints about the members that an earlier run has saved.
-    pub fn with_hints(self, directory: &DataDirectory) -> Self {
-        let homes: Option<BTreeMap<_, _>> = directory.load_hint(Hint::PeerHomes);
-        (self.has_had_no_member).set(homes.as_ref().is_some_and(BTreeMap::is_empty));
-        self.homes.replace(homes.unwrap_or_default());
+    /// Loads the hints about the members that an earlier run has saved, and shares the directory's
+    /// branch.
+    pub fn with_hints(mut self, directory: &DataDirectory) -> Self {
+        self.branch = directory.branch();
+        self.homes.replace(directory.load_hint(Hint::PeerHomes));
         let recovered = directory.load_hint(Hint::RecoveredMembers);
         self.recovered.restore(recovered);
         self
@@ -236,13 +238,6 @@ impl Peers {
             homes.retain(|of, _| *of == welcome.incarnation || is_known(*of));
             self.homes_changed.raise();
         }
-    }
-
-    /// Whether this node has bootstrapped its cluster, and has never had another member. Any other
-    /// node with its cluster id has then joined a copy of its directory, or a later state of it.
-    pub fn has_always_been_alone(&self) -> bool {
-        let identity = &self.identity;
-        identity.has_bootstrapped_alone() && !identity.is_managed && self.has_had_no_member.get()
     }
 
     /// Waits for a change of the homes, and returns all of them.
@@ -303,11 +298,6 @@ impl Peers {
     /// peer advertises takes precedence: the log has a new address only after a commit, which may
     /// need this very link.
     fn upsert(&self, node: &KnownMember, is_member: bool) -> Option<Rc<PeerLink>> {
-        if is_member && self.has_had_no_member.take() {
-            // The file must not stay empty, even if no link to the member ever succeeds.
-            (self.homes.borrow_mut()).insert(self.identity.incarnation, self.identity.home);
-            self.homes_changed.raise();
-        }
         let id = NodeId(node.id);
         let incoming = self.incoming.borrow();
         let caller = incoming.get(&id);
@@ -433,6 +423,7 @@ impl Peers {
         };
         Hello {
             version_min: version_at(self.format_level.get()),
+            cluster: self.cluster(),
             address: self.address.clone(),
             target_incarnation,
             home: home.unwrap_or(0),
@@ -458,17 +449,30 @@ impl Peers {
     }
 
     /// Asks the node at an address to identify itself. If it is a member that was known at another
-    /// address, returns the new link to it.
+    /// address, returns the new link to it, or records that it was recovered.
     pub async fn probe(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
         // Any node rejects the target 0, but identifies itself in its response.
         let request = self.hello(NodeId(0), Purpose::Link);
         let (_, response) = link::dial_at(seed, &request, &self.transport).await.ok()?;
         let mut peers = self.peers.borrow_mut();
         let peer = peers.get_mut(&response.sender)?;
-        let is_member = Some(response.cluster) == self.identity.cluster
-            && peer.is_member
-            && peer.incarnation == response.incarnation;
-        is_member.then(|| peer.relink(seed.address_of(&response.address), self.shard))?
+        if !peer.is_member || peer.incarnation != response.incarnation {
+            return None;
+        }
+        if response.cluster == request.cluster {
+            return peer.relink(seed.address_of(&response.address), self.shard);
+        }
+        // If the member itself is connected, only a copy of its directory was recovered.
+        if !peer.link.is_connected() {
+            self.recovered.observe(request.cluster, &response);
+        }
+        None
+    }
+
+    /// Whether the link to some member is down.
+    pub fn lacks_a_member(&self) -> bool {
+        let peers = self.peers.borrow();
+        (peers.values()).any(|peer| peer.is_member && !peer.link.is_connected())
     }
 
     /// Responds to a hello.
@@ -499,7 +503,7 @@ impl Peers {
             Verdict::NoCommonVersion
         } else if !is_me {
             Verdict::NotMe
-        } else if request.cluster != 0 && Some(request.cluster) != identity.cluster {
+        } else if request.cluster != 0 && request.cluster != response.cluster {
             Verdict::OtherCluster
         } else if is_replaced && !self.has_newer_log(request) {
             Verdict::OtherIncarnation

@@ -101,6 +101,10 @@ impl PeerLink {
         &self.peer
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.connected.get()
+    }
+
     /// Whether the first attempt to connect has ended.
     pub fn has_dialled(&self) -> bool {
         self.has_dialled.get()
@@ -169,8 +173,11 @@ impl PeerLink {
                 let doubled = (delay * 2).clamp(REDIAL_AFTER, DIALER_REDIAL_AFTER_MAX);
                 delay = doubled.max(started.elapsed());
             }
-            if let Ok((_, response)) = &dialled {
-                peers.recovered.observe_response(&request, response);
+            if let Ok((_, response)) = &dialled
+                && response.incarnation == request.target_incarnation
+            {
+                peers.recovered.observe(request.cluster, response);
+                peers.follow_branch(request.cluster, response).await;
             }
             self.has_dialled.set(true);
             match dialled {

@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use ringlite_log::cluster_id::have_common_origin;
 use ringlite_raft::NodeId;
 
 use super::handshake::{Hello, Purpose, Verdict};
@@ -37,24 +38,24 @@ pub enum Stranger {
 /// Asks the node at an address to identify itself. Returns `None` if it does not respond, has no
 /// cluster, or is this node or one of its members.
 ///
-/// Clones of one directory have the same cluster id. So if this node `is_alone`, a member with
-/// that id and a leader has joined a clone. One without a leader may have been removed, unless this
-/// node has never had a member.
+/// A cluster that has grown under an older version has the id of its first node's clones. So if
+/// this node `is_alone`, a member with its id and a leader has joined a clone. One without a leader
+/// may have been removed.
 pub async fn identify(
     peers: &Peers,
     address: &str,
     is_alone: impl Fn() -> bool,
 ) -> Option<Stranger> {
     let (identity, response) = (peers.identity(), probe(peers, address, 0).await?);
-    let is_own = Some(response.cluster) == identity.cluster;
+    let is_own = response.cluster == peers.cluster();
     // A node that is still starting reports no address.
     let is_elsewhere = ![peers.address.as_str(), ""].contains(&response.address.as_str());
-    if is_own && response.incarnation == identity.incarnation && is_elsewhere {
-        return Some(Stranger::Copy);
+    if response.incarnation == identity.incarnation
+        && have_common_origin(response.cluster, peers.cluster())
+    {
+        return is_elsewhere.then_some(Stranger::Copy);
     }
-    let has_joined_clone = response.incarnation != identity.incarnation
-        && (response.target_incarnation == HAS_LEADER || peers.has_always_been_alone())
-        && is_alone();
+    let has_joined_clone = response.target_incarnation == HAS_LEADER && is_alone();
     let incarnation = response.incarnation;
     (response.cluster != 0 && (!is_own || has_joined_clone))
         .then_some(Stranger::OtherCluster { incarnation })

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use super::handshake::Hello;
+use ringlite_log::cluster_id::are_other_branches;
 use ringlite_runtime::executor::Signal;
 
 /// The incarnations of recovered members. They are remembered while such a member is down.
@@ -27,17 +28,17 @@ impl RecoveredMembers {
         self.incarnations.replace(incarnations);
     }
 
-    /// Examines the response to a hello of this node.
-    pub(super) fn observe_response(&self, request: &Hello, response: &Hello) {
-        let incarnation = request.target_incarnation;
-        if response.incarnation != incarnation || response.cluster == 0 {
+    /// Examines the response to a hello of this node, which is in `cluster`. It must come from the
+    /// data directory of a member.
+    pub(super) fn observe(&self, cluster: u128, response: &Hello) {
+        if response.cluster == 0 || are_other_branches(response.cluster, cluster) {
             return;
         }
         let mut incarnations = self.incarnations.borrow_mut();
-        let has_changed = match response.cluster == request.cluster {
+        let has_changed = match response.cluster == cluster {
             // An operator has put the original directory back.
-            true => incarnations.remove(&incarnation),
-            false => incarnations.insert(incarnation),
+            true => incarnations.remove(&response.incarnation),
+            false => incarnations.insert(response.incarnation),
         };
         if has_changed {
             self.changed.raise();

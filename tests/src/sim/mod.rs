@@ -16,6 +16,7 @@ mod bases;
 mod callers;
 mod client;
 mod clock;
+mod clones;
 mod cluster;
 mod comparison;
 mod counters;
@@ -84,6 +85,7 @@ pub fn run(seed: u64) -> Outcome {
     let mut tally = cluster.harvest();
     discovery::run(seed, &mut tally);
     comparison::run(seed, &mut tally);
+    clones::run(seed, &mut tally);
     tally.add(Kind::BeyondAtlas, u64::from(mode != Mode::Recoverable));
     Outcome {
         trace: cluster.trace,

@@ -107,6 +107,8 @@ kinds! {
     Discovered "clusters that three nodes have discovered",
     DiscoveredAmongMore "clusters that more nodes than expected have discovered",
     LogsCompared "recoveries and imports that have chosen their source",
+    CloneReported "running clones that a member has reported",
+    ImageRejected "calls rejected by a node that has grown from the same image",
     Backfill "backfills",
     WalRestart "restarts of a WAL",
     WalCarriedOver "restarts of a WAL that carried frames over",

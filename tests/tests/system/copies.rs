@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringlite::Client;
+use ringlite::{Client, ClientOptions};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -27,11 +27,50 @@ fn run_alone(nodes: &mut Nodes, sql: Option<&str>) -> usize {
 
 fn copy_of(nodes: &mut Nodes, original: usize) -> usize {
     let number = nodes.add(str::to_owned);
+    copy_directory(nodes, original, number);
+    number
+}
+
+fn copy_directory(nodes: &Nodes, from: usize, to: usize) {
+    drop(std::fs::remove_dir_all(&nodes.nodes[to].data));
     let mut copy = Command::new("cp");
     copy.arg("-aT")
-        .args([original, number].map(|at| &nodes.nodes[at].data));
+        .args([from, to].map(|at| &nodes.nodes[at].data));
     assert!(copy.status().unwrap().success());
-    number
+}
+
+/// Runs a statement in `app` on the leader of a node's cluster, and returns the rows of `t`.
+fn rows_after(nodes: &Nodes, number: usize, sql: &str) -> usize {
+    wait_for_status(nodes, number, |status| status["leader"].is_object());
+    let mut client = Client::connect(
+        &[nodes.nodes[number].address.clone()],
+        ClientOptions::default(),
+    )
+    .unwrap();
+    client.open("app").unwrap();
+    client.execute(sql, &[]).unwrap();
+    client.query("SELECT a FROM t", &[]).unwrap().rows.len()
+}
+
+/// Starts a node, and adds new members until its cluster has `N` more.
+fn grow<const N: usize>(nodes: &mut Nodes, first: usize) -> [usize; N] {
+    nodes.restart(first);
+    let others = [(); N].map(|()| nodes.add(str::to_owned));
+    others
+        .iter()
+        .for_each(|it| start_with_join(nodes, *it, &[first]));
+    let has_grown = |shard: &Value| {
+        let members = shard["members"].as_array().unwrap();
+        let voters = members.iter().filter(|it| it["role"] == "voter").count();
+        members.len() == N + 1 && (N < 2 || voters == 3)
+    };
+    for number in others {
+        wait_for_status(nodes, number, |status| {
+            let mut shards = status["shards"].as_array().into_iter().flatten();
+            has_grown(status) && shards.all(has_grown)
+        });
+    }
+    others
 }
 
 fn start_with_join(nodes: &mut Nodes, number: usize, seeds: &[usize]) {
@@ -118,20 +157,8 @@ fn the_first_node_steps_aside_if_it_is_reset_to_its_image() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
     let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
-    let (data, image) = (
-        nodes.nodes[first].data.clone(),
-        directory.path().join("image"),
-    );
-    let mut copy = Command::new("cp");
-    assert!(
-        copy.arg("-a")
-            .args([&data, &image])
-            .status()
-            .unwrap()
-            .success()
-    );
-    nodes.restart(first);
-    let others = [nodes.join(), nodes.join()];
+    let image = copy_of(&mut nodes, first);
+    let others: [_; 2] = grow(&mut nodes, first);
     nodes.wait_for_roles([3, 0, 0]);
     let insert = |nodes: &Nodes, count| {
         let mut client = nodes.leader();
@@ -143,10 +170,11 @@ fn the_first_node_steps_aside_if_it_is_reset_to_its_image() {
     };
     insert(&nodes, 1);
     nodes.assert_identical("app");
-    (0..3).for_each(|number| nodes.kill(number));
+    [first, others[0], others[1]]
+        .into_iter()
+        .for_each(|number| nodes.kill(number));
 
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&image, &data).unwrap();
+    copy_directory(&nodes, image, first);
     nodes.restart(first);
     insert(&nodes, 30);
     others.into_iter().for_each(|number| nodes.restart(number));
@@ -163,6 +191,117 @@ fn the_first_node_steps_aside_if_it_is_reset_to_its_image() {
     assert_eq!(insert(&nodes, 1), 2);
     nodes.assert_identical("app");
     assert!(nodes.words(first).contains("set-aside-"));
+}
+
+#[test]
+fn a_reset_first_node_that_has_grown_again_keeps_its_writes() {
+    const INSERT: &str = "INSERT INTO t VALUES (1)";
+    for is_recovered in [false, true] {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mut nodes = Nodes::none(PROGRAM, directory.path(), &["--shards", "2"]);
+        let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+        if is_recovered {
+            let [member] = grow(&mut nodes, first);
+            nodes.kill(member);
+            nodes.stop(first);
+            nodes.recover(first);
+        }
+        let image = copy_of(&mut nodes, first);
+        let old: [_; 2] = grow(&mut nodes, first);
+        assert_eq!(rows_after(&nodes, first, INSERT), 1);
+        nodes.kill(first);
+        // Their terms are now higher than any in the image.
+        assert_eq!(rows_after(&nodes, old[0], INSERT), 2);
+        old.into_iter().for_each(|number| nodes.kill(number));
+
+        copy_directory(&nodes, image, first);
+        let [new] = grow(&mut nodes, first);
+        assert_eq!(
+            rows_after(&nodes, first, "INSERT INTO t VALUES (1), (2), (3), (4)"),
+            4
+        );
+        old.into_iter().for_each(|number| nodes.restart(number));
+        wait_for_warning(&nodes, first, "began with copies of one data directory");
+        assert_eq!(rows_after(&nodes, new, INSERT), 5);
+        assert_eq!(rows_after(&nodes, old[0], INSERT), 3);
+
+        // The advice for a reused address.
+        let mut leader = Client::connect(
+            &[nodes.nodes[old[0]].address.clone()],
+            ClientOptions::default(),
+        )
+        .unwrap();
+        leader.remove_member(1).unwrap();
+        wait_for_status(&nodes, first, |status| status["warnings"].is_null());
+    }
+}
+
+/// As in a cluster that has grown under an older version, or on a full disk.
+#[test]
+fn a_reset_first_node_rejects_former_members_that_have_its_id() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &["--shards", "2"]);
+    let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let image = copy_of(&mut nodes, first);
+    // A node that has had a member starts no branch.
+    std::fs::write(nodes.nodes[first].data.join("peer-homes"), r#"{"1": 1}"#).unwrap();
+    let old: [_; 2] = grow(&mut nodes, first);
+    nodes.kill(first);
+    assert_eq!(
+        rows_after(&nodes, old[0], "INSERT INTO t VALUES (1), (2)"),
+        2
+    );
+    copy_directory(&nodes, image, first);
+    nodes.restart(first);
+    wait_for_warning(&nodes, first, "began with copies of one data directory");
+    assert_eq!(rows_after(&nodes, first, "INSERT INTO t VALUES (1)"), 1);
+}
+
+#[test]
+fn the_first_node_recovers_from_an_identity_file_from_before_the_others_joined() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &["--shards", "2"]);
+    let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let path = nodes.nodes[first].data.join("identity");
+    let older = std::fs::read(&path).unwrap();
+    grow::<2>(&mut nodes, first);
+    nodes.stop(first);
+    let newer = std::fs::read(&path).unwrap();
+    assert_ne!(older, newer);
+    std::fs::write(&path, older).unwrap();
+    nodes.restart(first);
+    assert_eq!(rows_after(&nodes, first, "INSERT INTO t VALUES (1)"), 1);
+    nodes.assert_identical("app");
+    assert_eq!(std::fs::read(&path).unwrap(), newer);
+}
+
+#[test]
+fn a_sole_voter_rejects_writes_if_its_standby_was_recovered_at_another_address() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let voter = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let [standby] = grow(&mut nodes, voter);
+    nodes.assert_identical("app");
+    nodes.kill(voter);
+    nodes.stop(standby);
+    let moved = copy_of(&mut nodes, standby);
+    nodes.recover(moved);
+    nodes.restart(moved);
+    start_with_join(&mut nodes, voter, &[moved]);
+    wait_for_warning(&nodes, voter, "rejects writes");
+    wait_for_warning(&nodes, moved, "runs again");
+    // It was only a copy.
+    nodes.restart(standby);
+    wait_for_status(&nodes, voter, |it| {
+        !it["warnings"].to_string().contains("rejects writes")
+    });
+    assert_eq!(rows_after(&nodes, voter, "INSERT INTO t VALUES (1)"), 1);
+    nodes.stop(voter);
+    start_with_join(&mut nodes, voter, &[moved]);
+    wait_for_warning(&nodes, voter, "is in another cluster");
+    wait_for_status(&nodes, voter, |it| {
+        !it["warnings"].to_string().contains("rejects writes")
+    });
 }
 
 #[test]

@@ -214,15 +214,19 @@ impl Members {
     }
 
     /// Searches the seed addresses for members whenever no leader is known, since all members may
-    /// have changed their addresses since they were last in contact.
+    /// have changed their addresses since they were last in contact. A sole voter also searches for
+    /// a missing member, which may have been recovered at another address.
     pub(super) async fn search(&self, seeds: &Seeds) {
+        let mut has_waited = false;
         while !self.halt.is_raised() {
-            executor::sleep(SEARCH_INTERVAL).await;
-            if self.replica.with(Replica::leader_id).is_none() {
+            let is_lost = has_waited && self.replica.with(Replica::leader_id).is_none();
+            if is_lost || self.replica.with(Replica::is_sole_voter) && self.peers.lacks_a_member() {
                 for seed in seeds.look_up().await {
                     self.run_links(self.peers.probe(&seed).await);
                 }
             }
+            executor::sleep(SEARCH_INTERVAL).await;
+            has_waited = true;
         }
     }
 }

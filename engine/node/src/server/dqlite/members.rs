@@ -100,7 +100,7 @@ impl ClientConnection {
             return Ok(Response::failure(FailureCode::Error, refusal));
         };
         let databases_max = u16::try_from(databases_max).ok().filter(|max| *max > 0);
-        if !was_member && let Err(error) = self.check_descriptors(databases_max).await {
+        if !was_member && let Err(error) = self.prepare_for_newcomer(databases_max).await {
             return Ok(Response::of_reply(Err(error)));
         }
         let given = |number: u64| (number != u64::MAX).then_some(number);
@@ -130,13 +130,20 @@ impl ClientConnection {
         })
     }
 
-    /// Checks that a new node has file descriptors for the databases of every shard.
-    async fn check_descriptors(&self, databases_max: Option<u16>) -> Result<(), Error> {
+    /// Checks that a new node has file descriptors for the databases of every shard, and fixes the
+    /// cluster id that it will get.
+    async fn prepare_for_newcomer(&self, databases_max: Option<u16>) -> Result<(), Error> {
         let check = |reply| ShardCommand::CheckNewcomer {
             databases_max,
             reply,
         };
-        self.gateway.shards.query(check).await.into_iter().collect()
+        let checks = self.gateway.shards.query(check).await;
+        checks.into_iter().collect::<Result<(), Error>>()?;
+        let prepared = self.shard.peers().prepare_for_newcomer().await;
+        prepared.map_err(|error| {
+            let what = format!("the leader {error}: correct that, and start this node again");
+            Error::misuse(rusqlite::ffi::SQLITE_IOERR, what)
+        })
     }
 
     /// The response to a query about the cluster or about this member. `None` for other requests.
@@ -323,7 +330,7 @@ impl ClientConnection {
             address: member.address,
         });
         Response::Joined {
-            cluster: self.shard.peers().identity().cluster.unwrap_or(0),
+            cluster: self.shard.peers().cluster(),
             id: id.0,
             shards: self.shard.place().count.into(),
             members: members.collect(),

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringlite_replica::is_young;
 
@@ -16,13 +16,15 @@ use ringlite_peers::handshake::{Hello, Purpose, Verdict};
 use ringlite_runtime::executor;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the warning about an image outlasts the last call from the other cluster.
+const WARNING_TIME: Duration = Duration::from_secs(5);
 
 pub(in crate::shard) struct DuplicateDetector {
     peers: Rc<Peers>,
     shards: Shards,
     halt: Halt,
-    /// Whether the status warns that this node runs on an image.
-    is_image: Cell<bool>,
+    /// Until when the status warns that this node runs on an image.
+    warns_until: Cell<Option<Instant>>,
 }
 
 impl DuplicateDetector {
@@ -31,7 +33,7 @@ impl DuplicateDetector {
             peers: Rc::clone(peers),
             shards: shards.clone(),
             halt: halt.clone(),
-            is_image: Cell::new(false),
+            warns_until: Cell::new(None),
         })
     }
 
@@ -50,15 +52,13 @@ impl DuplicateDetector {
             executor::spawn(Rc::clone(self).report_recognition()).detach();
         }
         let mut response = self.peers.respond(hello);
-        if members == 1
-            && self.peers.has_always_been_alone()
-            && let Some(claim) = duplicate_cluster::claim_to_image(identity, hello)
-        {
-            // The two logs may have different entries with the same index and term.
-            response.verdict = Verdict::NotMe;
-            self.report_image(claim);
-        } else if members > 1 && self.is_image.take() {
-            self.shards.set_warnings("image", Vec::new());
+        if self.peers.is_taken_for_a_copy(hello) {
+            if members == 1 {
+                response.verdict = Verdict::OtherCluster;
+            }
+            if self.peers.place().is_first() {
+                self.report_image(hello);
+            }
         }
         if hello.purpose == Purpose::Recognised && response.verdict == Verdict::Accepted {
             // A report counts only if the response reports the same about this node. Otherwise this
@@ -91,31 +91,48 @@ impl DuplicateDetector {
         self.peers.recognition().own = None;
     }
 
-    /// Stops if the caller has known this host name and directory path. Otherwise the address may
-    /// have been given to a copy that is meant to run alone.
-    fn report_image(&self, claim: Claim) {
-        if !self.peers.place().is_first() {
-            return;
-        }
+    /// Stops if this node has always been alone, and the caller has known its host name and
+    /// directory path. Otherwise the address may have been given to a cluster that is meant to be
+    /// separate. A caller with this node's own cluster id may also have been removed long ago.
+    fn report_image(self: &Rc<Self>, hello: &Hello) {
+        let claim = duplicate_cluster::claim_in(hello, self.peers.identity());
+        let node = self.peers.identity().node;
         let found = format!(
-            "{} lists node {} as a member of its cluster, but this node runs on an image or a copy \
-             of its directory from before that cluster had other members",
-            claim.member,
-            self.peers.identity().node
+            "{} lists node {node} as a member of its cluster",
+            claim.member
         );
-        if claim.is_of_this_directory {
+        if claim.is_of_this_directory
+            && self.peers.has_always_been_alone()
+            && hello.cluster != self.peers.cluster()
+        {
             let reason = format!(
-                "{found}. It steps aside so that no client writes to outdated data. Start it again \
-                 to rejoin"
+                "{found}, but this node runs on an image or a copy of its directory from before \
+                 that cluster had other members. It steps aside so that no client writes to \
+                 outdated data. Start it again to rejoin"
             );
             self.halt.give_way(claim, reason);
-        } else if !self.is_image.replace(true) {
+        } else if (self
+            .warns_until
+            .replace(Some(Instant::now() + WARNING_TIME)))
+        .is_none()
+        {
             let warning = format!(
-                "{found}, and the two do not replicate to each other: to rejoin, save this node's \
-                 data, and start it with an empty data directory and --join"
+                "{found}, but the two do not replicate to each other, because their clusters began \
+                 with copies of one data directory. If node {node} was reset to an image, save its \
+                 data, and start it with an empty data directory and --join. If its address was \
+                 reused, remove that address from the other cluster"
             );
             self.shards.set_warnings("image", vec![warning]);
+            executor::spawn(Rc::clone(self).expire_warning()).detach();
         }
+    }
+
+    async fn expire_warning(self: Rc<Self>) {
+        while self.warns_until.get() > Some(Instant::now()) {
+            executor::sleep(REPORT_INTERVAL).await;
+        }
+        self.warns_until.set(None);
+        self.shards.set_warnings("image", Vec::new());
     }
 
     fn yield_if_all_are_recognised(&self) {

@@ -1,11 +1,12 @@
 //! Reacts to a `--join` that names another running cluster: an unused node moves there, and any
-//! other one warns. A recovered node warns if one of its former members was recovered too.
+//! other one warns. A recovered node warns while one of its former members runs.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringlite_log::cluster_id::have_common_origin;
 use ringlite_log::{Claim, ClaimReason, DataDirectory, Hint, predecessors};
 use ringlite_peers::other_cluster::{Stranger, cluster_at, identify};
 use ringlite_runtime::executor;
@@ -21,6 +22,14 @@ async fn pause(started: Instant) {
     let pause = (started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX);
     let percent = 50 + RandomState::new().hash_one(()) % 100;
     executor::sleep(pause * percent as u32 / 100).await;
+}
+
+fn returned_member(node: u64, address: &str) -> String {
+    format!(
+        "`ringlite recover` was run on node {node}, but its former member at {address} runs again, \
+         and the two do not replicate to each other: save any rows that only that member has, and \
+         move its directory aside before it rejoins"
+    )
 }
 
 impl Shard {
@@ -40,7 +49,7 @@ impl Shard {
             {
                 self.try_to_move(address).await;
             } else {
-                let warning = found.map(|(at, stranger)| self.warning(at, stranger, &former));
+                let warning = found.and_then(|(at, stranger)| self.warning(at, stranger, &former));
                 self.shards.set_warnings("join", Vec::from_iter(warning));
                 // Only the start of the node may be waiting.
                 let _ = first_round.try_send(());
@@ -49,26 +58,31 @@ impl Shard {
         }
     }
 
-    /// Watches the members that `ringlite recover` has removed. If it was run on one of them too,
-    /// nothing else would connect the two clusters.
+    /// Watches the members that `ringlite recover` has removed. They cannot report this node if
+    /// they were recovered too, or if it has moved.
     pub(crate) async fn watch_former_members(self: Rc<Self>, directory: DataDirectory) {
         let former: BTreeMap<u64, String> = directory.load_hint(Hint::FormerMembers);
-        // The members of those clusters report this node themselves.
-        let mut known = predecessors::load(directory.root());
-        known.extend(self.peers.identity().cluster.map(|own| own as u64));
+        let predecessors = predecessors::load(directory.root());
         let (node, started) = (self.peers.identity().node, Instant::now());
         while !former.is_empty() && !self.halted.is_raised() {
             let mut warnings = Vec::new();
             for (incarnation, address) in &former {
-                let cluster = cluster_at(&self.peers, address, *incarnation).await;
-                if cluster.is_some_and(|cluster| !known.contains(&(cluster as u64))) {
-                    warnings.push(format!(
+                let found = match cluster_at(&self.peers, address, *incarnation).await {
+                    None => continue,
+                    Some(cluster) if have_common_origin(cluster, self.peers.cluster()) => continue,
+                    Some(cluster) if predecessors.contains(&(cluster as u64)) => {
+                        returned_member(node, address)
+                    }
+                    Some(_) => format!(
                         "`ringlite recover` was run on node {node} and on its former member at \
                          {address}, which made two clusters: save the data of one, and start it \
-                         with an empty data directory and --join. To keep both, stop node {node}, \
-                         and delete the file former-members in its data directory"
-                    ));
-                }
+                         with an empty data directory and --join"
+                    ),
+                };
+                warnings.push(format!(
+                    "{found}. To keep both, stop node {node}, and delete the file former-members \
+                     in its data directory"
+                ));
             }
             self.shards.set_warnings("former members", warnings);
             pause(started).await;
@@ -131,23 +145,25 @@ impl Shard {
         self.halted.give_way(claim, reason);
     }
 
-    fn warning(&self, address: &str, stranger: Stranger, former: &BTreeMap<u64, String>) -> String {
+    fn warning(
+        &self,
+        address: &str,
+        stranger: Stranger,
+        former: &BTreeMap<u64, String>,
+    ) -> Option<String> {
         let node = self.peers.identity().node;
         let found = match stranger {
             Stranger::OtherCluster { incarnation } if former.contains_key(&incarnation) => {
-                return format!(
-                    "`ringlite recover` was run on node {node}, but its former member at {address} \
-                     runs again, and the two do not replicate to each other: save any rows that \
-                     only that member has, and move its directory aside before it rejoins"
-                );
+                // `watch_former_members` reports one that is at its former address.
+                return (former[&incarnation] != address).then(|| returned_member(node, address));
             }
             Stranger::OtherCluster { .. } => "is in another cluster",
             Stranger::Copy => "runs on a copy of this node's data directory",
         };
-        format!(
+        Some(format!(
             "--join of node {node} names {address}, which {found}, and the two do not replicate \
              to each other: to join it, save this node's data, and start it with an empty data \
              directory. Otherwise correct --join"
-        )
+        ))
     }
 }

@@ -18,6 +18,7 @@ use super::responses::{Response, plain};
 const SYNC_TIME: Duration = Duration::from_millis(500);
 /// A member counts as reachable if the leader has received a message from it within this time.
 const SILENT_MS_MAX: u64 = 1_000;
+const LACKS_FILE: &str = "[+]store not ready: see the node's status";
 
 pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     let not_ready = |text: &str| {
@@ -47,14 +48,19 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
         return not_ready("[+]store not ready: its disk hangs");
     }
     let has = |impairment| is_impaired(http, &status, impairment);
-    if syncs && (has(Impairment::MissingFile) || has(Impairment::WrongFile)) {
-        return not_ready("[+]store not ready: see the node's status");
+    let lacks_file = || syncs && (has(Impairment::MissingFile) || has(Impairment::WrongFile));
+    if lacks_file() {
+        return not_ready(LACKS_FILE);
     }
     if !is_ready(http, &status) {
         return not_ready("[+]leader does not exist");
     }
     if syncs && let Err(reason) = sync(http, parameters).await {
         return not_ready(&format!("[+]leader ok\n[+]store ok\n[+]sync {reason}"));
+    }
+    // The node may have caught up by a snapshot that omits its files.
+    if lacks_file() {
+        return not_ready(LACKS_FILE);
     }
     let synced = if syncs { "[+]sync ok\n" } else { "" };
     plain(

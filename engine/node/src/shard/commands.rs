@@ -207,7 +207,7 @@ impl Shard {
                 ShardCommand::CloseSession(session) => self.push(Input::SessionClosed { session }),
                 ShardCommand::Interrupt(session) => self.push(Input::Interrupted { session }),
                 ShardCommand::Read { name, reply } => drop(reply.send(self.read_database(&name))),
-                ShardCommand::Status(reply) => drop(reply.send(self.status())),
+                ShardCommand::Status(reply) => drop(reply.send(self.published_status())),
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
                 ShardCommand::SlowCommits(reply) => drop(reply.send(self.slow_commits())),
                 ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),

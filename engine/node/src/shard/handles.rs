@@ -39,7 +39,7 @@ pub struct ShardHandle {
     pub watchers: Arc<Watchers>,
     /// Whether the disk has no space for the log.
     pub(crate) is_log_exhausted: Arc<AtomicBool>,
-    /// The impaired members, as of the last tick.
+    /// The impaired members, as of the last tick or status.
     impairments: Arc<Mutex<BTreeMap<NodeId, Impairment>>>,
 }
 

@@ -43,6 +43,12 @@ impl Shard {
         entries.collect()
     }
 
+    /// The status, after publishing impairments that are as recent as its applied index.
+    pub(super) fn published_status(&self) -> ringlite_replica::Status {
+        (self.handle()).set_impairments(self.with_replica(Replica::impairments));
+        self.status()
+    }
+
     /// The latency of each stage of this shard's commits.
     pub fn stages(&self) -> Vec<StageTimes> {
         self.times.stages()

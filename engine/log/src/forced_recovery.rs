@@ -319,6 +319,7 @@ impl ForcedRecovery {
         identity.save(&root)?;
         Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
         for (shard, kept) in shards.into_iter().zip(kept) {
+            directory::create_private(&shard.directory.log())?;
             shard.keep_unlisted_files(&kept)?;
             let configuration = shard.sole_member();
             done(shard.place(), &shard.apply(&configuration, kept)?);

@@ -61,9 +61,8 @@ pub(super) async fn unstage(directory: &Path, number: u64) -> Result<(), Storage
 /// Resolves staged segments after a crash. `first`, to which the manifest refers, becomes part of
 /// the log, and any other is removed.
 pub(super) fn resolve_staged(directory: &Path, first: u64) -> Result<(), StorageError> {
-    let failed = |source| StorageError::io("read", directory, source);
-    for file in std::fs::read_dir(directory).map_err(failed)? {
-        let path = file.map_err(failed)?.path();
+    for name in names_in(directory)? {
+        let path = directory.join(name);
         if path.extension() != Some(OsStr::new(&STAGED_SUFFIX[1..])) {
             continue;
         }
@@ -103,10 +102,15 @@ pub(super) fn unfinished_in(directory: &Path) -> Result<Vec<PathBuf>, StorageErr
     Ok(unfinished.map(|name| directory.join(name)).collect())
 }
 
+/// A directory that is missing counts as empty, as if its segments were lost.
 fn names_in(directory: &Path) -> Result<Vec<String>, StorageError> {
     let failed = |source| StorageError::io("read", directory, source);
     let mut names = Vec::new();
-    for file in std::fs::read_dir(directory).map_err(failed)? {
+    let files = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
+        files => files.map_err(failed)?,
+    };
+    for file in files {
         let name = file.map_err(failed)?.file_name();
         names.push(name.to_string_lossy().into_owned());
     }

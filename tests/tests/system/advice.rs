@@ -97,6 +97,17 @@ fn recover_replaces_a_lost_or_outdated_hard_state_and_identity() {
 }
 
 #[test]
+fn recover_works_without_the_directory_of_the_log() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    fs::remove_dir_all(nodes.nodes[0].data.join("shard-0/log")).unwrap();
+    nodes.recover(0);
+    nodes.restart(0);
+    assert_has_row(&nodes);
+}
+
+#[test]
 fn database_files_without_other_files_are_kept_and_can_be_restored() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);

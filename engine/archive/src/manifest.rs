@@ -30,6 +30,10 @@ pub(crate) struct Manifest {
     pub(crate) shards: u32,
     pub(crate) created: Moment,
     pub(crate) cluster: u64,
+    /// The high 64 bits of that cluster's id, once it has had a second member. They tell it from
+    /// other clusters that have grown from the same image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) branch: Option<u64>,
     /// The clusters that have been succeeded, oldest first. They may not write.
     pub(crate) former_clusters: Vec<u64>,
     /// The node that writes, and the Raft term in which it has claimed the manifest.
@@ -169,6 +173,12 @@ impl Manifest {
         self.format = FORMAT;
     }
 
+    /// Whether it belongs to this cluster and branch. An unknown branch matches any.
+    pub(crate) fn belongs_to(&self, cluster: u64, branch: Option<u64>) -> bool {
+        let branches = self.branch.zip(branch);
+        self.cluster == cluster && branches.is_none_or(|(stored, own)| stored == own)
+    }
+
     /// Makes a cluster the owner. The timelines end with the first state that it backs up.
     pub(crate) fn hand_over(&mut self, cluster: u64) {
         if cluster != self.cluster {
@@ -178,6 +188,7 @@ impl Manifest {
             self.fine_retention.forget_nodes();
         }
         (self.cluster, self.term, self.index, self.index_term) = (cluster, 0, 0, None);
+        self.branch = None;
         self.timelines.iter_mut().for_each(|it| it.id = None);
     }
 

@@ -35,6 +35,12 @@ impl Hint {
         })
     }
 
+    /// Reads its file in a data directory. This blocks.
+    pub(super) fn load<T: DeserializeOwned + Default>(self, root: &Path) -> T {
+        let bytes = std::fs::read(self.path_in(root)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
     /// Replaces its file in a data directory. This blocks.
     pub(super) fn save(self, root: &Path, value: &impl Serialize) -> Result<(), StorageError> {
         let path = self.path_in(root);
@@ -45,8 +51,7 @@ impl Hint {
 impl DataDirectory {
     /// Reads a hint file. Returns the default value if it is missing or corrupt.
     pub fn load_hint<T: DeserializeOwned + Default>(&self, hint: Hint) -> T {
-        let bytes = std::fs::read(hint.path_in(self.root())).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        hint.load(self.root())
     }
 
     /// Replaces a file durably, since it is needed most after a power loss. A failure is logged.

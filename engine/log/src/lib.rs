@@ -57,6 +57,7 @@ mod segment_supply;
 pub mod set_aside;
 pub mod shard_directory;
 mod staging;
+pub mod stored_branch;
 #[cfg(test)]
 mod tests;
 mod version_check;

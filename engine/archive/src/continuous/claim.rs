@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_log::predecessors;
+use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole};
 use ringlite_replica::Status;
@@ -123,7 +123,10 @@ impl<'a> Claimant<'a> {
             return Ok(false);
         }
         let claimed = self.shard.manifest();
-        if claimed.is_some_and(|it| !it.is_upgraded()) && self.may_upgrade()? {
+        let lacks_branch = claimed.as_ref().is_some_and(|it| it.branch.is_none());
+        if claimed.is_some_and(|it| !it.is_upgraded()) && self.may_upgrade()?
+            || lacks_branch && stored_branch::load_final(self.data).is_some()
+        {
             self.shard.release();
         }
         if self.shard.manifest().is_none() {
@@ -136,7 +139,11 @@ impl<'a> Claimant<'a> {
 
     /// Any member does this, since the one that has stepped aside may never be the writer.
     fn take_back(&mut self) -> Result<()> {
-        let choose = |it: &Manifest| self.set_aside.contains(&it.cluster).then(|| self.cluster());
+        let choose = |it: &Manifest| {
+            // A node that has left an image of this cluster has never written to a grown branch.
+            let is_grown_branch = it.cluster == self.cluster() && it.branch.is_some();
+            (self.set_aside.contains(&it.cluster) && !is_grown_branch).then(|| self.cluster())
+        };
         if !self.set_aside.is_empty()
             && ownership::hand_over(&self.shard.context.store, self.shard.number, choose)?
         {
@@ -189,6 +196,8 @@ impl<'a> Claimant<'a> {
         let is_first_read = !std::mem::replace(&mut self.has_read_manifest, true);
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
+        } else if !self.owns(&manifest) {
+            return Err(self.foreign("it belongs to another cluster"));
         } else if shard.number == 0 && self.destination.is_fork(&manifest) {
             return Err(self.unmounted("an abandoned backup is in the place of the current one"));
         } else if is_first_read && manifest.oldest().is_some() {
@@ -266,6 +275,9 @@ impl<'a> Claimant<'a> {
         if self.may_upgrade()? {
             manifest.upgrade();
         }
+        manifest.branch = manifest
+            .branch
+            .or_else(|| stored_branch::load_final(self.data));
         (manifest.writer, manifest.term) = (status.id.0, status.term);
         let is_member = |id| status.members.iter().any(|it| it.member.id.0 == id);
         Ok(apply_retention(
@@ -301,6 +313,10 @@ impl<'a> Claimant<'a> {
 
     fn cluster(&self) -> u64 {
         self.shard.handle.positions.cluster()
+    }
+
+    fn owns(&self, manifest: &Manifest) -> bool {
+        manifest.belongs_to(self.cluster(), stored_branch::load(self.data))
     }
 
     /// The stored manifest, or else its replacement. Also returns the version to replace.
@@ -353,7 +369,7 @@ impl<'a> Claimant<'a> {
     fn check_is_free(&self) -> Result<()> {
         let first = (self.shard.number > 0).then(|| Manifest::load(&self.shard.context.store, 0));
         match first.transpose()? {
-            Some(Some((first, _))) if first.cluster == self.cluster() => Ok(()),
+            Some(Some((first, _))) if self.owns(&first) => Ok(()),
             Some(Some(_)) => Err(self.foreign("it belongs to another cluster")),
             _ if self.destination.is_replaced() => {
                 Err(self.unmounted("the backup that it had before is missing"))

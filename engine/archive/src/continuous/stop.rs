@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use ringlite_log::predecessors;
+use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
@@ -85,10 +85,11 @@ fn give_back(node: &NodeHandle, context: Arc<Context>) {
     let (node, (running, ended)) = (node.clone(), flume::bounded::<()>(0));
     drop(ringlite_vfs::spawn_aside("ringlite-backup", move || {
         let _logs = node.cores.logs();
+        let branch = stored_branch::load(&node.data);
         for (number, shard) in (0..).zip(node.shards.all().unwrap_or_default()) {
             let given = ownership::hand_over(&context.store, number, |manifest| {
                 let previous = manifest.former_clusters.last().copied();
-                previous.filter(|_| manifest.cluster == shard.positions.cluster())
+                previous.filter(|_| manifest.belongs_to(shard.positions.cluster(), branch))
             });
             match given {
                 Ok(true) => info!("gave the backup back to the previous cluster"),

@@ -183,6 +183,13 @@ impl DataDirectory {
         std::fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))
     }
 
+    /// Gives a new incarnation to a directory that has yet to join a cluster.
+    pub fn renew_incarnation(&mut self) -> Result<(), StorageError> {
+        assert!(self.identity.cluster.is_none(), "the node may have voted");
+        self.identity.incarnation = new_incarnation(&self.root)?;
+        self.identity.save(&self.root)
+    }
+
     /// Sets the digest of the extensions that the running node loads.
     pub fn set_extensions(&mut self, digest: u64) {
         self.identity.extensions = digest;
@@ -305,7 +312,7 @@ pub(super) fn private() -> DirBuilder {
 }
 
 /// Creates a private directory and its missing parents. Existing ones keep their permissions.
-fn create_private(path: &Path) -> Result<(), StorageError> {
+pub(super) fn create_private(path: &Path) -> Result<(), StorageError> {
     let made = private().recursive(true).create(path);
     made.map_err(|source| StorageError::io("make", path, source))
 }

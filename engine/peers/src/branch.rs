@@ -28,15 +28,14 @@ impl Peers {
         self.identity.members.len() == 1 && !self.identity.is_managed
     }
 
-    /// Whether the sender of a hello takes this node for its member, but has joined a copy of this
-    /// node's directory, or a later state of it. That copy has this node's id if it has started no
-    /// branch, as under an older version.
+    /// Whether the sender of a hello takes this node for one of its members, but has joined a copy
+    /// of this node's directory, or a later state of it. That copy has this node's id if it has
+    /// started no branch, as under an older version.
     pub fn is_taken_for_a_copy(&self, request: &Hello) -> bool {
         self.is_first_node()
             && have_common_origin(request.cluster, self.cluster())
             && (request.cluster != self.cluster() || self.has_always_been_alone())
-            && request.target.0 == self.identity.node
-            && request.target_incarnation == self.identity.incarnation
+            && request.target_incarnation != 0
     }
 
     /// Starts a branch, if the node that is about to join would be the first.

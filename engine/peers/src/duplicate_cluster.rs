@@ -45,6 +45,13 @@ pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Cla
     is_recognised.then(|| claim_in(request, identity))
 }
 
+/// Whether another cluster takes this node for its member, although it has bootstrapped its own.
+pub fn is_claimed(identity: &Identity, request: &Hello) -> bool {
+    identity.has_bootstrapped_alone()
+        && !identity.is_managed
+        && caller(identity, request).claims_from(identity.cluster.unwrap_or(0))
+}
+
 fn caller(identity: &Identity, request: &Hello) -> Caller {
     // An application adds a member by id, and may give its address to a node with another id.
     let is_meant = match identity.is_managed {

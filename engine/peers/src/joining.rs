@@ -169,6 +169,18 @@ fn check_read_replicas(leader: &mut Client) -> Result<(), ClientError> {
     })
 }
 
+/// Whether another node has joined with this directory's incarnation. A new one can succeed.
+pub fn is_incarnation_taken(error: &ClientError) -> bool {
+    const SQLITE_CONSTRAINT: u64 = 19;
+    matches!(
+        error,
+        ClientError::Failure {
+            code: SQLITE_CONSTRAINT,
+            ..
+        }
+    )
+}
+
 /// Whether a retry can succeed.
 pub fn is_retryable(error: &ClientError) -> bool {
     let is_busy = matches!(error, ClientError::Failure { code: 5, .. });

@@ -1,5 +1,5 @@
-//! Finds out whether an address of `--join` belongs to another cluster, and agrees on which of two
-//! unused nodes moves to the other.
+//! Finds out whether an address of `--join` or `--discover` belongs to another cluster, and agrees
+//! on which of two unused nodes moves to the other.
 //!
 //! A node that wants to move first asks its target to stay. It asks only while it has given no such
 //! promise itself, and gives none while it asks. So its target does not move too, however the nodes
@@ -41,12 +41,8 @@ pub enum Stranger {
 /// A cluster that has grown under an older version has the id of its first node's clones. So if
 /// this node `is_alone`, a member with its id and a leader has joined a clone. One without a leader
 /// may have been removed.
-pub async fn identify(
-    peers: &Peers,
-    address: &str,
-    is_alone: impl Fn() -> bool,
-) -> Option<Stranger> {
-    let (identity, response) = (peers.identity(), probe(peers, address, 0).await?);
+pub async fn identify(peers: &Peers, seed: &Seed, is_alone: impl Fn() -> bool) -> Option<Stranger> {
+    let (identity, response) = (peers.identity(), probe(peers, seed, 0).await?);
     let is_own = response.cluster == peers.cluster();
     // A node that is still starting reports no address.
     let is_elsewhere = ![peers.address.as_str(), ""].contains(&response.address.as_str());
@@ -63,7 +59,7 @@ pub async fn identify(
 
 /// The cluster of the node at an address, if it runs on the data directory `incarnation`.
 pub async fn cluster_at(peers: &Peers, address: &str, incarnation: u64) -> Option<u128> {
-    let response = probe(peers, address, 0).await?;
+    let response = probe(peers, &Seed::at(address), 0).await?;
     (response.incarnation == incarnation && response.cluster != 0).then_some(response.cluster)
 }
 
@@ -75,12 +71,12 @@ pub fn report_leader(request: &Hello, response: &mut Hello) {
 }
 
 /// Any node rejects the target 0, but identifies itself in its response.
-async fn probe(peers: &Peers, address: &str, home: u32) -> Option<Hello> {
+async fn probe(peers: &Peers, seed: &Seed, home: u32) -> Option<Hello> {
     let request = Hello {
         home,
         ..peers.hello(NodeId(0), Purpose::Link)
     };
-    let dialled = link::dial_at(&Seed::at(address), &request, peers.transport()).await;
+    let dialled = link::dial_at(seed, &request, peers.transport()).await;
     Some(dialled.ok()?.1)
 }
 
@@ -94,14 +90,16 @@ pub struct Moves {
 
 impl Moves {
     /// Asks the node at an address to stay. Returns whether this node may move to it.
-    pub async fn ask(&self, peers: &Peers, address: &str) -> bool {
+    pub async fn ask(&self, peers: &Peers, seed: &Seed) -> bool {
         if self.stays_until.get() > Some(Instant::now()) {
             return false;
         }
         self.is_leaving.set(true);
-        let response = probe(peers, address, ASKS_TO_STAY).await;
+        let response = probe(peers, seed, ASKS_TO_STAY).await;
+        // The format levels are checked when this node joins, with an empty directory.
+        let promises = [Verdict::NotMe, Verdict::NoCommonVersion];
         let is_promised =
-            response.is_some_and(|it| it.verdict == Verdict::NotMe && it.cluster != 0);
+            response.is_some_and(|it| promises.contains(&it.verdict) && it.cluster != 0);
         self.is_leaving.set(is_promised);
         is_promised
     }

@@ -134,6 +134,14 @@ impl Seeds {
         matches!(self, Self::Named(addresses) if addresses.is_empty())
     }
 
+    /// The option that has configured it.
+    pub fn option(&self) -> &'static str {
+        match self {
+            Self::Named(_) => "--join",
+            Self::Discovered { .. } => "--discover",
+        }
+    }
+
     /// The addresses at which members may currently be.
     pub async fn look_up(&self) -> Vec<Seed> {
         match self {

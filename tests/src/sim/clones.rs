@@ -185,7 +185,8 @@ impl Site {
                     "a node accepts another history, or rejects its own"
                 );
                 let is_reported = responder.is_taken_for_a_copy(&hello);
-                assert_eq!(is_reported, is_meant && has_diverged, "report of an image");
+                let is_due = has_diverged && !called.identity.joins;
+                assert_eq!(is_reported, is_due, "report of an image");
                 tally.add(Kind::ImageRejected, is_reported.into());
             }
         }

@@ -221,7 +221,7 @@ fn a_reset_first_node_that_has_grown_again_keeps_its_writes() {
             4
         );
         old.into_iter().for_each(|number| nodes.restart(number));
-        wait_for_warning(&nodes, first, "began with copies of one data directory");
+        wait_for_warning(&nodes, first, "expects one of its members");
         assert_eq!(rows_after(&nodes, new, INSERT), 5);
         assert_eq!(rows_after(&nodes, old[0], INSERT), 3);
 
@@ -253,7 +253,7 @@ fn a_reset_first_node_rejects_former_members_that_have_its_id() {
     );
     copy_directory(&nodes, image, first);
     nodes.restart(first);
-    wait_for_warning(&nodes, first, "began with copies of one data directory");
+    wait_for_warning(&nodes, first, "expects one of its members");
     assert_eq!(rows_after(&nodes, first, "INSERT INTO t VALUES (1)"), 1);
 }
 
@@ -302,6 +302,107 @@ fn a_sole_voter_rejects_writes_if_its_standby_was_recovered_at_another_address()
     wait_for_status(&nodes, voter, |it| {
         !it["warnings"].to_string().contains("rejects writes")
     });
+}
+
+#[test]
+fn images_of_a_node_that_was_waiting_to_join_become_new_members() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let first = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let image = nodes.add(str::to_owned);
+    start_with_join(&mut nodes, image, &[first]);
+    wait_until("an identity", || {
+        let words = nodes.words(image);
+        words.contains("listening").then_some(()).ok_or(words)
+    });
+    nodes.kill(image);
+    let clones = [(); 2].map(|()| copy_of(&mut nodes, image));
+    nodes.restart(first);
+    clones
+        .iter()
+        .for_each(|it| start_with_join(&mut nodes, *it, &[first]));
+    nodes.wait_for_roles([3, 0, 0]);
+
+    // One of the two has kept the image's incarnation, and must not get its vote back.
+    for clone in clones {
+        let id_of = |nodes: &Nodes| {
+            wait_for_status(nodes, clone, |it| it["leader"].is_object())["id"].clone()
+        };
+        let before = id_of(&nodes);
+        nodes.kill(clone);
+        copy_directory(&nodes, image, clone);
+        start_with_join(&mut nodes, clone, &[first]);
+        assert_ne!(id_of(&nodes), before);
+        nodes.wait_for_roles([3, 0, 0]);
+    }
+}
+
+#[test]
+fn an_unused_node_moves_to_a_cluster_at_a_lower_format_level() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "9"]);
+    nodes.set_arguments(&[]);
+    let unused = run_alone(&mut nodes, None);
+    start_with_join(&mut nodes, unused, &[0]);
+    wait_for_status(&nodes, 0, |status| member_count(status) == 2);
+}
+
+#[test]
+fn a_member_that_is_rebuilt_from_the_image_of_its_cluster_steps_aside() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let first = run_alone(&mut nodes, None);
+    let image = copy_of(&mut nodes, first);
+    let [member, _] = grow(&mut nodes, first);
+    nodes.kill(member);
+    copy_directory(&nodes, image, member);
+    nodes.restart(member);
+    wait_until("an exit", || {
+        nodes
+            .has_exited(member)
+            .then_some(())
+            .ok_or(nodes.words(member))
+    });
+    nodes.kill(member);
+    nodes.restart(member);
+    wait_for_status(&nodes, member, |status| member_count(status) == 3);
+}
+
+#[test]
+fn a_cluster_does_not_take_the_backup_of_another_from_the_same_image() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let owner = run_alone(&mut nodes, None);
+    let [other, member] = [(); 2].map(|()| copy_of(&mut nodes, owner));
+    let store = directory.path().join("backup");
+    std::fs::create_dir(&store).unwrap();
+    let options = [
+        "--backup-to",
+        store.to_str().unwrap(),
+        "--backup-interval=1s",
+    ];
+    nodes.set_arguments(&options);
+    grow::<1>(&mut nodes, owner);
+    rows_after(&nodes, owner, "CREATE TABLE t (a)");
+    wait_until("a manifest with a branch", || {
+        let manifest = std::fs::read_to_string(store.join("shard-0.manifest")).unwrap_or_default();
+        manifest.contains("branch").then_some(()).ok_or(manifest)
+    });
+    nodes.set_arguments(&options);
+    nodes.restart(other);
+    // It sets its copy of the image aside, which must not make the backup its own.
+    let seed = nodes.nodes[other].address.clone();
+    nodes.set_arguments(&[&options[..], &["--join", &seed]].concat());
+    nodes.restart(member);
+    wait_for_status(&nodes, member, |status| member_count(status) == 2);
+    rows_after(&nodes, other, "CREATE TABLE t (a)");
+    for number in [other, member] {
+        wait_for_status(&nodes, number, |status| {
+            status["backup"]
+                .to_string()
+                .contains("it belongs to another cluster")
+        });
+    }
 }
 
 #[test]

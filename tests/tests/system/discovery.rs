@@ -159,6 +159,20 @@ fn more_than_expected_wait_for_all_and_find_each_other_again() {
     );
 }
 
+#[test]
+fn an_unused_node_that_has_run_alone_joins_the_cluster_under_the_name() {
+    let mut scene = Scene::new(4, BY_ADDRESSES);
+    scene.nodes.set_arguments(&[]);
+    scene.nodes.restart(3);
+    scene.wait_for_words(3, "leads");
+    scene.nodes.stop(3);
+    (scene.nodes).set_arguments(&["--expect", "3", "--discover", BY_ADDRESSES]);
+    scene.list(&[0, 1, 2]);
+    (0..4).for_each(|number| scene.nodes.restart(number));
+    scene.wait_for_words(3, "joined the cluster");
+    scene.assert_one_cluster();
+}
+
 /// With the names that Kubernetes gives, and with TLS.
 #[test]
 fn the_pods_of_the_manifest_become_a_cluster() {

@@ -1,7 +1,7 @@
 //! Makes a node a member of a cluster, by the method that its settings and its directory select.
 
 use ringlite_client::ClientError;
-use ringlite_log::DataDirectory;
+use ringlite_log::{DataDirectory, Identity, StorageError};
 use ringlite_peers::discovery::Discovery;
 use ringlite_peers::formation::{self, FormationError};
 use ringlite_peers::joining::{self, Introduction};
@@ -29,7 +29,7 @@ pub(super) async fn form(
     let rejected = |error: ClientError| NodeError::Join {
         reason: error.to_string(),
     };
-    let formed = match (seeds, &gateway.managed) {
+    let formed = match &gateway.managed {
         _ if !directory.identity().joins => {
             let formed = formation::form(&gateway.identity, transport).await;
             if matches!(formed, Err(FormationError::DirectoryLost { .. })) {
@@ -37,21 +37,17 @@ pub(super) async fn form(
             }
             formed.map_err(|error| settings(error.to_string()))?
         }
-        (_, Some(node)) => (node.invitations.join(directory, introduction, transport)).await,
-        (Seeds::Named(seeds), None) => {
-            let joined = joining::join(directory.identity(), introduction, seeds, transport);
-            joined.await.map_err(rejected)?
-        }
-        (Seeds::Discovered { source, expected }, None) => {
-            let discovery = Discovery {
-                source,
-                expected: *expected,
-                introduction,
-                transport,
-            };
-            let found = discovery.run(directory, &gateway.seeking).await?;
-            found.map_err(rejected)?
-        }
+        Some(node) => (node.invitations.join(directory, introduction, transport)).await,
+        None => loop {
+            match find_cluster(directory, introduction, seeds, gateway).await? {
+                Err(error) if joining::is_incarnation_taken(&error) => {
+                    warn!("{error}: joining as a new node. Remove that member if it is gone");
+                    directory.renew_incarnation()?;
+                    gateway.identity.replace(directory.identity().clone());
+                }
+                found => break found.map_err(rejected)?,
+            }
+        },
     };
     if formed.joins {
         info!("joined the cluster as node {}", formed.node);
@@ -59,4 +55,28 @@ pub(super) async fn form(
     directory.form(formed.clone())?;
     gateway.identity.replace(formed);
     Ok(())
+}
+
+/// Returns the completed identity, or a leader's rejection.
+async fn find_cluster(
+    directory: &mut DataDirectory,
+    introduction: &Introduction,
+    seeds: &Seeds,
+    gateway: &Gateway,
+) -> Result<Result<Identity, ClientError>, StorageError> {
+    let transport = &gateway.transport;
+    match seeds {
+        Seeds::Named(seeds) => {
+            Ok(joining::join(directory.identity(), introduction, seeds, transport).await)
+        }
+        Seeds::Discovered { source, expected } => {
+            let discovery = Discovery {
+                source,
+                expected: *expected,
+                introduction,
+                transport,
+            };
+            discovery.run(directory, &gateway.seeking).await
+        }
+    }
 }

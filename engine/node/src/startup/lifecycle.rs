@@ -57,9 +57,9 @@ pub(super) struct ShardSetup {
     pub(super) leader_priority: Option<u64>,
     /// Where to look for the other members.
     pub(super) seeds: Seeds,
-    /// The addresses of `--join`.
-    pub(super) join: Vec<String>,
-    /// Gets a message once those are known not to move the node to another cluster.
+    /// Whether an option has configured the seeds.
+    pub(super) has_seed_option: bool,
+    /// Gets a message once the seeds are known not to move the node to another cluster.
     pub(super) seeds_checked: flume::Sender<()>,
     pub(super) settings: ShardSettings,
     /// Where `VACUUM INTO` may write.
@@ -457,8 +457,8 @@ fn contact_members(
         if let Some(node) = &gateway.managed {
             let hellos = Rc::clone(&node.successors);
             executor::spawn(Rc::clone(shard).watch_successors(hellos, directory.clone())).detach();
-        } else if !setup.join.is_empty() {
-            let (seeds, checked) = (setup.join.clone(), setup.seeds_checked.clone());
+        } else if setup.has_seed_option {
+            let (seeds, checked) = (setup.seeds.clone(), setup.seeds_checked.clone());
             let former = directory.load_hint(Hint::FormerMembers);
             executor::spawn(Rc::clone(shard).watch_seeds(seeds, former, checked)).detach();
         }

@@ -104,7 +104,8 @@ impl NodeSettings {
             ));
         }
         let cores = self.shard_cores(identity);
-        let (readiness, seeds_checked) = Readiness::of(identity, !self.seeds.is_empty());
+        let has_seed_option = self.looks_for_cluster();
+        let (readiness, seeds_checked) = Readiness::of(identity, has_seed_option);
         let managed = self.take_managed_properties(identity);
         let keep_awake = !self.save_power && awake::device().is_some();
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
@@ -117,7 +118,7 @@ impl NodeSettings {
             introduction: self.introduction(own_address),
             leader_priority: self.leader_priority,
             seeds,
-            join: self.seeds,
+            has_seed_option,
             seeds_checked,
             managed,
             settings: self.shard,

@@ -347,8 +347,10 @@ fn step_to_join(
         };
     }
     let known = members.iter().find(|it| it.incarnation == *incarnation);
-    if known.is_none() {
-        check_newcomer(context, catalogue, *was_member, *databases_max)?;
+    match known {
+        None => check_newcomer(context, catalogue, *was_member, *databases_max)?,
+        Some(member) if !was_member => check_is_retry(member, id.is_some(), address)?,
+        Some(_) => {}
     }
     let reserved = members.iter().find(|member| {
         member.incarnation == 0 && id.map_or(member.address == *address, |id| id == member.id)
@@ -388,6 +390,20 @@ pub(crate) fn check_newcomer(
         ));
     }
     catalogue.check_has_descriptors(context, databases_max.unwrap_or(0))
+}
+
+/// Checks that a member which joins again has only missed the response. A voter has got it, so this
+/// is an image of its directory from before then, which must not vote in its place. Another
+/// address indicates a clone, unless the operator has chosen the id.
+fn check_is_retry(member: &Member, has_id: bool, address: &str) -> Result<(), Error> {
+    if member.role != MemberRole::Voter && (has_id || member.address == address) {
+        return Ok(());
+    }
+    let what = format!(
+        "{} has joined with this data directory before, or with a copy of it",
+        member.node_address()
+    );
+    Err(Error::misuse(rusqlite::ffi::SQLITE_CONSTRAINT, what))
 }
 
 /// The step for a joining node whose address belongs to another member. That member has lost its

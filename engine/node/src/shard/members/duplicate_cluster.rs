@@ -10,6 +10,7 @@ use ringlite_replica::is_young;
 use crate::shard::halt::Halt;
 use crate::shard::handles::Shards;
 use ringlite_log::Claim;
+use ringlite_log::cluster_id::are_other_branches;
 use ringlite_peers::Peers;
 use ringlite_peers::duplicate_cluster;
 use ringlite_peers::handshake::{Hello, Purpose, Verdict};
@@ -52,13 +53,13 @@ impl DuplicateDetector {
             executor::spawn(Rc::clone(self).report_recognition()).detach();
         }
         let mut response = self.peers.respond(hello);
-        if self.peers.is_taken_for_a_copy(hello) {
-            if members == 1 {
-                response.verdict = Verdict::OtherCluster;
-            }
-            if self.peers.place().is_first() {
-                self.report_image(hello);
-            }
+        let is_copy = self.peers.is_taken_for_a_copy(hello);
+        if is_copy && members == 1 {
+            response.verdict = Verdict::OtherCluster;
+        }
+        let is_lone_stranger = members == 1 && duplicate_cluster::is_claimed(identity, hello);
+        if self.peers.place().is_first() && (is_copy || is_lone_stranger) {
+            self.report_image(hello);
         }
         if hello.purpose == Purpose::Recognised && response.verdict == Verdict::Accepted {
             // A report counts only if the response reports the same about this node. Otherwise this
@@ -91,36 +92,33 @@ impl DuplicateDetector {
         self.peers.recognition().own = None;
     }
 
-    /// Stops if this node has always been alone, and the caller has known its host name and
-    /// directory path. Otherwise the address may have been given to a cluster that is meant to be
-    /// separate. A caller with this node's own cluster id may also have been removed long ago.
+    /// Stops if this node has always been alone, and the caller is in a branch of its cluster and
+    /// has known its host name and directory path. Otherwise the address may have been given to a
+    /// cluster that is meant to be separate.
     fn report_image(self: &Rc<Self>, hello: &Hello) {
         let claim = duplicate_cluster::claim_in(hello, self.peers.identity());
-        let node = self.peers.identity().node;
-        let found = format!(
-            "{} lists node {node} as a member of its cluster",
-            claim.member
-        );
+        let (node, member) = (self.peers.identity().node, &hello.address);
         if claim.is_of_this_directory
             && self.peers.has_always_been_alone()
-            && hello.cluster != self.peers.cluster()
+            && are_other_branches(hello.cluster, self.peers.cluster())
         {
             let reason = format!(
-                "{found}, but this node runs on an image or a copy of its directory from before \
-                 that cluster had other members. It steps aside so that no client writes to \
-                 outdated data. Start it again to rejoin"
+                "{member} lists this node as a member of its cluster, but this node runs on an \
+                 image or a copy of a directory from before that cluster had other members. It \
+                 steps aside so that no client writes to outdated data. Start it again to rejoin"
             );
             self.halt.give_way(claim, reason);
-        } else if (self
-            .warns_until
-            .replace(Some(Instant::now() + WARNING_TIME)))
-        .is_none()
+        } else if !self.halt.is_raised()
+            && (self
+                .warns_until
+                .replace(Some(Instant::now() + WARNING_TIME)))
+            .is_none()
         {
             let warning = format!(
-                "{found}, but the two do not replicate to each other, because their clusters began \
-                 with copies of one data directory. If node {node} was reset to an image, save its \
-                 data, and start it with an empty data directory and --join. If its address was \
-                 reused, remove that address from the other cluster"
+                "{member} expects one of its members at the address of node {node}, but is in \
+                 another cluster. If node {node} was reset to an image, save its data, and start \
+                 it with an empty data directory and --join. If its address was reused, remove \
+                 that address from the other cluster"
             );
             self.shards.set_warnings("image", vec![warning]);
             executor::spawn(Rc::clone(self).expire_warning()).detach();
@@ -147,7 +145,8 @@ impl DuplicateDetector {
             "{} lists this node as a member of its cluster, but this node has just started a new \
              cluster with an empty data directory: was its disk replaced, or is it not mounted? It \
              steps aside so that no client writes to an empty database. Mount the disk, or start \
-             the node again to rejoin",
+             the node again to rejoin. If the new cluster is intended, stop the old members, and \
+             run `ringlite recover` on this directory first",
             claim.member
         );
         self.halt.give_way(claim, reason);

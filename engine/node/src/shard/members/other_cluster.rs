@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ringlite_log::cluster_id::have_common_origin;
 use ringlite_log::{Claim, ClaimReason, DataDirectory, Hint, predecessors};
 use ringlite_peers::other_cluster::{Stranger, cluster_at, identify};
+use ringlite_peers::seeds::{Seed, Seeds};
 use ringlite_runtime::executor;
 
 use crate::shard::commands::ShardCommand;
@@ -33,23 +34,25 @@ fn returned_member(node: u64, address: &str) -> String {
 }
 
 impl Shard {
-    /// Watches the addresses of `--join`. `first_round` gets a message once a round has ended
-    /// without a move. `former` are the members that `ringlite recover` has removed.
+    /// Watches the addresses of `--join` or `--discover`. `first_round` gets a message once a round
+    /// has ended without a move. `former` are the members that `ringlite recover` has removed.
     pub(crate) async fn watch_seeds(
         self: Rc<Self>,
-        seeds: Vec<String>,
+        seeds: Seeds,
         former: BTreeMap<u64, String>,
         first_round: flume::Sender<()>,
     ) {
         let started = Instant::now();
         while !self.halted.is_raised() {
-            let found = self.find_stranger(&seeds).await;
-            if let Some((address, _)) = found
+            let (found, option) = (self.find_stranger(&seeds).await, seeds.option());
+            if let Some((seed, _)) = &found
                 && self.is_unused().await
             {
-                self.try_to_move(address).await;
+                self.try_to_move(seed, option).await;
             } else {
-                let warning = found.and_then(|(at, stranger)| self.warning(at, stranger, &former));
+                let warning = found.and_then(|(seed, stranger)| {
+                    self.warning(option, &seed.address, stranger, &former)
+                });
                 self.shards.set_warnings("join", Vec::from_iter(warning));
                 // Only the start of the node may be waiting.
                 let _ = first_round.try_send(());
@@ -90,21 +93,26 @@ impl Shard {
     }
 
     /// The first one, so that nodes with the same list choose the same.
-    async fn find_stranger<'a>(&self, seeds: &'a [String]) -> Option<(&'a str, Stranger)> {
+    async fn find_stranger(&self, seeds: &Seeds) -> Option<(Seed, Stranger)> {
+        // A name may list the nodes of several clusters, as during a migration.
+        if matches!(seeds, Seeds::Discovered { .. }) && !self.is_alone() {
+            return None;
+        }
         let links = self.peers.links();
-        for address in seeds {
+        for seed in seeds.look_up().await {
             // A link reports who responds at a member's address.
-            if links.iter().all(|link| link.peer().address != *address)
-                && let Some(stranger) = identify(&self.peers, address, || self.is_alone()).await
+            if links.iter().all(|link| link.peer().address != seed.address)
+                && let Some(stranger) = identify(&self.peers, &seed, || self.is_alone()).await
             {
-                return Some((address, stranger));
+                return Some((seed, stranger));
             }
         }
         None
     }
 
     fn is_alone(&self) -> bool {
-        self.with_replica(|replica| replica.members().len() == 1)
+        // A new member may still be replaying the log of a single node.
+        self.with_replica(|it| it.members().len() == 1 && it.own_member().is_some())
     }
 
     /// Whether this node is alone, was never recovered, and has never had a database or a user.
@@ -124,8 +132,9 @@ impl Shard {
         false
     }
 
-    async fn try_to_move(&self, address: &str) {
-        if !self.moves.ask(&self.peers, address).await {
+    async fn try_to_move(&self, seed: &Seed, option: &str) {
+        let address = &seed.address;
+        if !self.moves.ask(&self.peers, seed).await {
             return;
         }
         // A client may have come meanwhile.
@@ -134,12 +143,12 @@ impl Shard {
         }
         let claim = Claim {
             reason: ClaimReason::Join,
-            member: address.to_owned(),
+            member: address.clone(),
             is_of_this_directory: false,
             incarnation: self.peers.identity().incarnation,
         };
         let reason = format!(
-            "--join names {address}, which is in another cluster. This node has no data, so it \
+            "{option} names {address}, which is in another cluster. This node has no data, so it \
              leaves its own cluster, and joins that one when it starts again"
         );
         self.halted.give_way(claim, reason);
@@ -147,6 +156,7 @@ impl Shard {
 
     fn warning(
         &self,
+        option: &str,
         address: &str,
         stranger: Stranger,
         former: &BTreeMap<u64, String>,
@@ -161,9 +171,9 @@ impl Shard {
             Stranger::Copy => "runs on a copy of this node's data directory",
         };
         Some(format!(
-            "--join of node {node} names {address}, which {found}, and the two do not replicate \
+            "{option} of node {node} names {address}, which {found}, and the two do not replicate \
              to each other: to join it, save this node's data, and start it with an empty data \
-             directory. Otherwise correct --join"
+             directory. Otherwise correct {option}"
         ))
     }
 }

@@ -120,6 +120,11 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
              start it with an empty data directory and --join."
                 .to_owned(),
         );
+        lines.push(format!(
+            "It will have {} shard(s). If it had more, put their directories back first, or their \
+             databases are LOST.",
+            forced.place().count
+        ));
     }
     if !others.is_empty() || forced.lacks_members() {
         let names: Vec<_> = others.iter().map(u64::to_string).collect();

@@ -166,10 +166,10 @@ pub(super) fn path_in(data: &Path, shard: u32) -> PathBuf {
     data.join(format!("shard-{shard}"))
 }
 
-/// How many shards a directory has.
+/// How many shards a directory has, including missing ones before the last.
 pub(super) fn count_shards(root: &Path) -> u32 {
-    let shards = (0..SHARDS_MAX).take_while(|shard| path_in(root, *shard).exists());
-    shards.count() as u32
+    let last = (0..SHARDS_MAX).rfind(|shard| path_in(root, *shard).exists());
+    last.map_or(0, |last| last + 1)
 }
 
 /// Whether any shard has a file of a node that has run, which may have voted or have data.

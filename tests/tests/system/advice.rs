@@ -158,6 +158,8 @@ fn recover_does_not_guess_too_few_shards() {
     fs::remove_file(data.join("identity")).unwrap();
     fs::remove_dir_all(data.join("shard-2")).unwrap();
     assert!(refusal_of_recovery(data).contains("shard-2/manifest"));
+    fs::rename(data.join("shard-1"), data.join("shard-2")).unwrap();
+    assert!(refusal_of_recovery(data).contains("shard-1/manifest"));
 }
 
 #[test]

@@ -429,7 +429,10 @@ fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result
     {
         return Err(other(
             format!("node {}", identity.node),
-            format!("node {}", node.0),
+            format!(
+                "node {}: correct --id, or use an empty data directory",
+                node.0
+            ),
         ));
     }
     if let Some(wanted) = owner.shards

@@ -1,5 +1,6 @@
 //! Nodes that start from a disk image, from a copy of a directory, or without a file.
 
+use std::net::TcpListener;
 use std::process::Command;
 
 use ringlite::{Client, ClientOptions};
@@ -335,6 +336,23 @@ fn images_of_a_node_that_was_waiting_to_join_become_new_members() {
         assert_ne!(id_of(&nodes), before);
         nodes.wait_for_roles([3, 0, 0]);
     }
+}
+
+#[test]
+fn the_members_of_a_clone_never_contact_the_original() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &["--shards", "2"]);
+    let original = run_alone(&mut nodes, Some("CREATE TABLE t (a)"));
+    let clone = copy_of(&mut nodes, original);
+    let listener = TcpListener::bind(&nodes.nodes[original].address).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let member = nodes.add(str::to_owned);
+    start_with_join(&mut nodes, member, &[clone]);
+    nodes.restart(clone);
+    wait_for_status(&nodes, member, |status| member_count(status) == 2);
+    assert_eq!(rows_after(&nodes, member, "INSERT INTO t VALUES (1)"), 1);
+    nodes.assert_identical("app");
+    assert!(listener.accept().is_err());
 }
 
 #[test]

@@ -157,6 +157,27 @@ impl Shard {
         pending.reply().await.map(drop).map_err(rejected)
     }
 
+    /// Records this node's address in the configuration, if that has another one. The log of a
+    /// clone has the original's, which a new member must not contact.
+    pub(crate) async fn record_own_address(&self) -> Result<(), ClientError> {
+        let own = self
+            .own_member()
+            .filter(|_| !self.peers.identity().is_managed);
+        let advertised = own.and_then(|own| {
+            self.peers
+                .address_of(own.id)
+                .filter(|it| it.address != own.address)
+        });
+        if let Some(advertised) = advertised {
+            let introduction = Introduction {
+                address: advertised.address,
+                ..Introduction::default()
+            };
+            self.introduce(&introduction).await?;
+        }
+        Ok(())
+    }
+
     /// See [`settings::record_options`].
     pub(crate) async fn record_options(self: Rc<Self>, introduction: Introduction) {
         settings::record_options(&introduction, &self.replica, &self.peers, &self.halted).await;

@@ -131,7 +131,7 @@ impl ClientConnection {
     }
 
     /// Checks that a new node has file descriptors for the databases of every shard, and fixes the
-    /// cluster id that it will get.
+    /// cluster id and the leader's address that it will get.
     async fn prepare_for_newcomer(&self, databases_max: Option<u16>) -> Result<(), Error> {
         let check = |reply| ShardCommand::CheckNewcomer {
             databases_max,
@@ -139,6 +139,11 @@ impl ClientConnection {
         };
         let checks = self.gateway.shards.query(check).await;
         checks.into_iter().collect::<Result<(), Error>>()?;
+        let is_first = self.shard.peers().has_always_been_alone();
+        if is_first && self.shard.record_own_address().await.is_err() {
+            // The node has just started, and the new one retries.
+            return Err(Error::NotLeader { leader: None });
+        }
         let prepared = self.shard.peers().prepare_for_newcomer().await;
         prepared.map_err(|error| {
             let what = format!("the leader {error}: correct that, and start this node again");

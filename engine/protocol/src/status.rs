@@ -53,6 +53,9 @@ pub struct NodeStatus {
     /// How many more voters may fail. Added by a client that has probed the members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,
+    /// The cluster's id, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// The functions and collations of the node's application.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub functions: Vec<String>,

@@ -226,6 +226,20 @@ fn a_reset_first_node_that_has_grown_again_keeps_its_writes() {
         assert_eq!(rows_after(&nodes, new, INSERT), 5);
         assert_eq!(rows_after(&nodes, old[0], INSERT), 3);
 
+        // The other cluster's node 1 does not count as reachable.
+        let mut command = Command::new(PROGRAM);
+        command.args(["cluster", "status", &nodes.nodes[old[0]].address]);
+        let status: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
+        assert_eq!(
+            status["members"][0]["applied_index"],
+            Value::Null,
+            "{status}"
+        );
+        assert!(
+            !status["warnings"].to_string().contains("expects one of"),
+            "{status}"
+        );
+
         // The advice for a reused address.
         let mut leader = Client::connect(
             &[nodes.nodes[old[0]].address.clone()],
@@ -352,6 +366,14 @@ fn the_members_of_a_clone_never_contact_the_original() {
     wait_for_status(&nodes, member, |status| member_count(status) == 2);
     assert_eq!(rows_after(&nodes, member, "INSERT INTO t VALUES (1)"), 1);
     nodes.assert_identical("app");
+    // A later member gets the older configurations from a node other than the first.
+    let [third, fourth] = [(); 2].map(|()| nodes.add(str::to_owned));
+    start_with_join(&mut nodes, third, &[clone]);
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes.assert_identical("app");
+    nodes.stop(clone);
+    start_with_join(&mut nodes, fourth, &[member]);
+    wait_for_status(&nodes, fourth, |status| member_count(status) == 4);
     assert!(listener.accept().is_err());
 }
 

@@ -14,6 +14,14 @@ impl MemberStatus {
 impl NodeStatus {
     /// Records which members have responded with a status, and adds their warnings and statements.
     pub fn add_probes(&mut self, responses: &[NodeStatus]) {
+        // A node of another cluster may run at a member's address, with the same id.
+        let is_own = |it: &&NodeStatus| {
+            it.cluster
+                .as_ref()
+                .zip(self.cluster.as_ref())
+                .is_none_or(|(its, own)| its == own)
+        };
+        let responses = Vec::from_iter(responses.iter().filter(is_own).cloned());
         for member in &mut self.first.members {
             let own = responses.iter().find(|own| own.first.id == member.id);
             let views = responses

@@ -130,8 +130,8 @@ impl ClientConnection {
         })
     }
 
-    /// Checks that a new node has file descriptors for the databases of every shard, and fixes the
-    /// cluster id and the leader's address that it will get.
+    /// Checks that a new node has file descriptors for the databases of every shard, and before the
+    /// first one joins, records this node's address and starts a branch.
     async fn prepare_for_newcomer(&self, databases_max: Option<u16>) -> Result<(), Error> {
         let check = |reply| ShardCommand::CheckNewcomer {
             databases_max,
@@ -139,9 +139,10 @@ impl ClientConnection {
         };
         let checks = self.gateway.shards.query(check).await;
         checks.into_iter().collect::<Result<(), Error>>()?;
-        let is_first = self.shard.peers().has_always_been_alone();
-        if is_first && self.shard.record_own_address().await.is_err() {
-            // The node has just started, and the new one retries.
+        let is_first_join = self.shard.peers().has_always_been_alone();
+        if is_first_join && let Err(error) = self.shard.record_own_address().await {
+            // For example, this node has just started. The new one retries.
+            debug!("cannot record this node's address before another joins: {error}");
             return Err(Error::NotLeader { leader: None });
         }
         let prepared = self.shard.peers().prepare_for_newcomer().await;
@@ -310,6 +311,7 @@ impl ClientConnection {
             certificate_days_left: certificate_days_left(self.gateway.transport.tls().cloned())
                 .await,
             losses_survived: None,
+            cluster: Some(format!("{:032x}", self.shard.peers().cluster())),
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),
             webhook: shards.webhook(self.caller.account),

@@ -87,6 +87,13 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
             eprintln!("{line}");
         }
     }
+    if forced[0].identity_lost() {
+        eprintln!(
+            "The node will have {} shard(s). If it had more, put their directories back first, or \
+             their databases are LOST.",
+            forced[0].place().count
+        );
+    }
     if !args.yes && !confirms()? {
         return Err(RecoverError::NotConfirmed);
     }
@@ -120,11 +127,6 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
              start it with an empty data directory and --join."
                 .to_owned(),
         );
-        lines.push(format!(
-            "It will have {} shard(s). If it had more, put their directories back first, or their \
-             databases are LOST.",
-            forced.place().count
-        ));
     }
     if !others.is_empty() || forced.lacks_members() {
         let names: Vec<_> = others.iter().map(u64::to_string).collect();

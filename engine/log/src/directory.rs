@@ -284,6 +284,7 @@ impl DataDirectory {
     /// The files of the shard.
     pub fn shard(&self) -> ShardDirectory {
         ShardDirectory::new(&self.root, self.identity.owner_of_files(self.shard))
+            .among(self.identity.shards)
     }
 
     /// See [`ShardDirectory::recover`].

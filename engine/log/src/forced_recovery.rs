@@ -96,7 +96,7 @@ impl ForcedRecovery {
     /// Reconstructs a lost identity from the other files. Its remaining fields do not matter to a
     /// single node.
     fn reconstruct_identity(root: &Path, lock: &DirectoryLock) -> Result<Identity, StorageError> {
-        let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0))?;
+        let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0), |_| true)?;
         let mut identity = Identity::new(NodeId(0), stamp.incarnation, Vec::new());
         identity.cluster = Some(stamp.cluster);
         identity.shards = shard_directory::count_shards(root);
@@ -123,7 +123,10 @@ impl ForcedRecovery {
         lock: DirectoryLock,
     ) -> Result<Self, StorageError> {
         let owner = identity.owner_of_files(number);
-        let directory = ShardDirectory::new(root, owner);
+        let mut directory = ShardDirectory::new(root, owner);
+        if !identity.is_reconstructed {
+            directory = directory.among(identity.shards);
+        }
         let newest = hard_state::copies(&directory.path()).into_iter().flatten();
         let is_own = |it: &HardStateRecord| {
             (it.cluster, it.incarnation) == (owner.cluster, owner.incarnation)
@@ -319,7 +322,9 @@ impl ForcedRecovery {
         identity.save(&root)?;
         Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
         for (shard, kept) in shards.into_iter().zip(kept) {
-            directory::create_private(&shard.directory.log())?;
+            if shard.recovered.log().records.is_empty() {
+                directory::create_private(&shard.directory.log())?;
+            }
             shard.keep_unlisted_files(&kept)?;
             let configuration = shard.sole_member();
             done(shard.place(), &shard.apply(&configuration, kept)?);

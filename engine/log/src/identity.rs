@@ -149,8 +149,8 @@ pub struct Identity {
     /// has no 128-bit numbers.
     #[serde(with = "hexadecimal")]
     pub cluster: Option<u128>,
-    /// The cluster id in the shards' files, if forced recovery or a branch has
-    /// since given the node another one.
+    /// The cluster id in the shards' files, if forced recovery or a branch has since given the node
+    /// another one.
     #[serde(default, with = "hexadecimal", skip_serializing_if = "Option::is_none")]
     former_cluster: Option<u128>,
     /// The initial members, or the members when this node joined. The log records later changes.

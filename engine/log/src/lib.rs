@@ -36,6 +36,7 @@ pub mod cluster_id;
 mod direct_file;
 mod directory;
 mod directory_lock;
+mod dropped_names;
 pub mod forced_recovery;
 mod hard_state;
 mod hints;

@@ -229,15 +229,19 @@ pub(super) fn replace(
     Ok(())
 }
 
-/// Reads the manifest. On return both copies hold it durably.
+/// Reads the manifest. On return both copies hold it durably. A copy that fails `is_own` counts as
+/// corrupt, so that it cannot replace the other.
 ///
 /// # Errors
 /// Neither copy is valid, so the state of the database files is unknown.
-pub(super) fn load(shard: &Path) -> Result<(Stamp, Manifest), StorageError> {
+pub(super) fn load(
+    shard: &Path,
+    is_own: impl Fn(&(Stamp, Manifest)) -> bool,
+) -> Result<(Stamp, Manifest), StorageError> {
     let mut copies = [None, None];
     for (path, copy) in paths_in(shard).iter().zip(&mut copies) {
         match ringlite_runtime::direct_io::read_durable_contents(path) {
-            Ok(file) => *copy = decode(&file),
+            Ok(file) => *copy = decode(&file).filter(&is_own),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(source) => return Err(StorageError::io("read", path, source)),
         }

@@ -58,7 +58,7 @@ pub struct Recovered {
     read_last: Cell<usize>,
     /// Segments that are not part of the log.
     unused: Vec<u64>,
-    directory: ShardDirectory,
+    pub(super) directory: ShardDirectory,
 }
 
 impl Recovered {
@@ -316,9 +316,14 @@ impl Recovered {
 
     /// The databases that the committed entries drop or replace.
     pub fn ended_databases(&self) -> Result<BTreeSet<DatabaseId>, StorageError> {
+        self.ended_up_to(self.log.commit)
+    }
+
+    /// The same for the entries up to `last`.
+    pub(super) fn ended_up_to(&self, last: LogIndex) -> Result<BTreeSet<DatabaseId>, StorageError> {
         let mut ended = BTreeSet::new();
         let records = self.log.records.iter();
-        for record in records.filter(|record| record.index <= self.log.commit) {
+        for record in records.filter(|record| record.index <= last) {
             if record.kind == EntryKind::Data {
                 // A payload that cannot be decoded is rejected later, when it is applied.
                 let payload = self.payload(record)?;

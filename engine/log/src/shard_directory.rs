@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use ringlite_raft::{NodeId, RecordIdentity};
-use ringlite_replica::SHARDS_MAX;
+use ringlite_replica::{SHARDS_MAX, ShardPlace};
 
 pub use super::hard_state::{COPY_BYTES as HARD_STATE_COPY_BYTES, HardStateRecord};
 pub use super::level_tracker::LevelTracker;
@@ -21,6 +21,8 @@ pub struct ShardDirectory {
     data: PathBuf,
     /// The owner that its files record.
     owner: RecordIdentity,
+    /// The number of the node's shards, if it is known.
+    shards: Option<u32>,
 }
 
 impl ShardDirectory {
@@ -29,7 +31,14 @@ impl ShardDirectory {
         Self {
             data: data.to_owned(),
             owner,
+            shards: None,
         }
+    }
+
+    /// Also rejects a manifest that lists the databases of another one of so many shards.
+    pub(super) fn among(self, shards: u32) -> Self {
+        let shards = Some(shards);
+        Self { shards, ..self }
     }
 
     /// The data directory that contains it.
@@ -92,7 +101,7 @@ impl ShardDirectory {
         let path = self.hard_state();
         let Some(hard_state) = hard_state::load(&self.path())? else {
             // `ringlite recover` cannot help without a manifest.
-            return Err(match manifest::load(&self.path()) {
+            return Err(match self.manifest() {
                 Err(lost @ StorageError::ManifestLost { .. }) => lost,
                 _ => StorageError::HardStateLost { path },
             });
@@ -124,11 +133,23 @@ impl ShardDirectory {
 
     /// Reads the manifest. Both copies are valid on return.
     pub(super) fn manifest(&self) -> Result<(Stamp, Manifest), StorageError> {
-        let (stamp, manifest) = manifest::load(&self.path())?;
-        let path = self.path().join("manifest");
-        let remedy = "If no other member has the data, restore a backup in a new directory";
-        self.check_owner(&path, (stamp.cluster, stamp.incarnation), remedy)?;
-        Ok((stamp, manifest))
+        let is_own = |(stamp, manifest): &(Stamp, Manifest)| {
+            let number = self.owner.shard;
+            let owns = |name| {
+                self.shards
+                    .is_none_or(|count| ShardPlace { number, count }.owns(name))
+            };
+            (stamp.cluster, stamp.incarnation) == (self.owner.cluster, self.owner.incarnation)
+                && manifest.databases.iter().all(|it| owns(&it.name))
+        };
+        manifest::load(&self.path(), is_own).or_else(|error| {
+            let path = self.path().join("manifest");
+            let remedy = "If no other member has the data, restore a backup in a new directory";
+            for (stamp, _) in manifest::copies(&self.path()).iter().flatten() {
+                self.check_owner(&path, (stamp.cluster, stamp.incarnation), remedy)?;
+            }
+            Err(error)
+        })
     }
 
     fn check_owner(
@@ -149,7 +170,8 @@ impl ShardDirectory {
             found: name(found),
             wanted: format!(
                 "{}: put this node's own file back, or start it with an empty data directory and \
-                 --join. {last_remedy}",
+                 --join. {last_remedy}. If the file `identity` is the wrong one instead, remove \
+                 it, and run `ringlite recover`",
                 name(wanted)
             ),
         })

@@ -97,6 +97,78 @@ fn recover_replaces_a_lost_or_outdated_hard_state_and_identity() {
 }
 
 #[test]
+fn a_manifest_of_another_shard_or_cluster_does_not_replace_the_right_copy() {
+    let directories = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let [mut nodes, mut foreign] = directories
+        .each_ref()
+        .map(|it| cluster(it.path(), [1, 0, 0], &["--shards", "2"]));
+    // These manifests get higher sequence numbers than that of `app`.
+    for (nodes, database) in [(&mut nodes, "orders"), (&mut foreign, "app")] {
+        for number in 0..3 {
+            let mut client = nodes.leader();
+            client.open(database).unwrap();
+            client
+                .execute(&format!("CREATE TABLE t{number} (a)"), &[])
+                .unwrap();
+            nodes.stop(0);
+            nodes.restart(0);
+        }
+    }
+    foreign.stop(0);
+    let path = |nodes: &Nodes, database| {
+        let shard = ringlite_replica::shard_of(database, 2);
+        nodes.nodes[0]
+            .data
+            .join(format!("shard-{shard}/manifest.a"))
+    };
+    for source in [path(&nodes, "orders"), path(&foreign, "app")] {
+        nodes.stop(0);
+        fs::copy(source, path(&nodes, "app")).unwrap();
+        nodes.restart(0);
+        assert_has_row(&nodes);
+    }
+}
+
+#[test]
+fn a_wrong_identity_is_removed_and_recovered() {
+    let directories = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let [mut nodes, foreign] = directories
+        .each_ref()
+        .map(|it| cluster(it.path(), [1, 0, 0], &[]));
+    nodes.stop(0);
+    let identity = nodes.nodes[0].data.join("identity");
+    fs::copy(foreign.nodes[0].data.join("identity"), &identity).unwrap();
+    assert_refuses(
+        &mut nodes,
+        0,
+        "`identity` is the wrong one instead, remove it",
+    );
+    fs::remove_file(identity).unwrap();
+    nodes.recover(0);
+    nodes.restart(0);
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn a_file_that_is_put_back_after_recover_has_dropped_it_is_set_aside() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    nodes.stop(0);
+    let shard = nodes.nodes[0].data.join("shard-0");
+    let (file, moved) = (shard.join("databases/app"), directory.path().join("app"));
+    let content = fs::read(&file).unwrap();
+    fs::rename(&file, &moved).unwrap();
+    nodes.recover(0);
+    fs::rename(&moved, &file).unwrap();
+    nodes.restart(0);
+    wait_for_warning(&nodes, 0, "has set aside a database file", true);
+    assert_eq!(
+        fs::read(shard.join("set-aside/app.unlisted-1")).unwrap(),
+        content
+    );
+}
+
+#[test]
 fn recover_works_without_the_directory_of_the_log() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
@@ -156,6 +228,7 @@ fn recover_does_not_guess_too_few_shards() {
     fs::remove_dir_all(data.join("shard-2")).unwrap();
     assert_refuses(&mut nodes, 0, "load a backup");
     fs::remove_file(data.join("identity")).unwrap();
+    // The failed start has created it again.
     fs::remove_dir_all(data.join("shard-2")).unwrap();
     assert!(refusal_of_recovery(data).contains("shard-2/manifest"));
     fs::rename(data.join("shard-1"), data.join("shard-2")).unwrap();

@@ -202,7 +202,10 @@ fn the_newer_valid_copy_is_chosen_and_the_other_is_rewritten() {
                 None => std::fs::remove_file(path).unwrap(),
             }
         }
-        assert_eq!(load(shard.path()).unwrap(), decode(expected).unwrap());
+        assert_eq!(
+            load(shard.path(), |_| true).unwrap(),
+            decode(expected).unwrap()
+        );
         for path in [&a, &b] {
             assert_eq!(decode(&std::fs::read(path).unwrap()), decode(expected));
         }
@@ -212,7 +215,7 @@ fn the_newer_valid_copy_is_chosen_and_the_other_is_rewritten() {
 #[test]
 fn two_corrupt_copies_are_rejected() {
     let shard = tempfile::tempdir().unwrap();
-    let error = load(shard.path()).unwrap_err().to_string();
+    let error = load(shard.path(), |_| true).unwrap_err().to_string();
     assert!(error.contains("both copies of"), "{error}");
     create(shard.path(), &stamp(1)).unwrap();
     for path in paths_in(shard.path()) {
@@ -220,7 +223,7 @@ fn two_corrupt_copies_are_rejected() {
         bytes[20] ^= 1;
         std::fs::write(&path, bytes).unwrap();
     }
-    let error = load(shard.path()).unwrap_err().to_string();
+    let error = load(shard.path(), |_| true).unwrap_err().to_string();
     assert!(error.contains("must not start"), "{error}");
 }
 

@@ -168,7 +168,7 @@ fn the_last_database_does_not_come_back_when_its_drop_is_lost() {
     acts.extend((3..=8).map(|_| DatabaseAct::AbortRestore { restore }));
     let data = directory_of(acts, (1, 1));
     let shard = data.path().join("shard-0");
-    let (stamp, mut saved) = crate::manifest::load(&shard).unwrap();
+    let (stamp, mut saved) = crate::manifest::load(&shard, |_| true).unwrap();
     (saved.databases, saved.owed) = (Vec::new(), LogIndex(8));
     crate::manifest::replace(&shard, &stamp, &saved).unwrap();
     // The record of the drop.

@@ -376,6 +376,7 @@ async fn start_shard(
     let identity = directory.identity().clone();
     // A node that has joined may not yet have a log that lists the other members.
     let recovered = directory.recover(!identity.joins && identity.members.len() == 1)?;
+    recovered.set_aside_files_of_dropped_names()?;
     let config = replica_config(&identity, setup, place)?;
     let replica = Replica::new(
         config,
@@ -416,9 +417,7 @@ async fn start_shard(
         cores,
         setup.settings.snapshot_bytes_per_second,
     )
-    .map_err(|error| NodeError::Settings {
-        what: format!("cannot start the worker threads: {error}"),
-    })?;
+    .map_err(|error| settings(format!("cannot start the worker threads: {error}")))?;
     if place.is_first() {
         shard.publish_settings();
     }

@@ -171,6 +171,11 @@ impl Raft {
         }
     }
 
+    /// Whether any configuration that this node has known has contained it.
+    pub fn has_been_member(&self) -> bool {
+        self.was_member
+    }
+
     /// Whether this node was a member, and its removal is known to be committed.
     pub(super) fn is_removed(&self) -> bool {
         let (index, configuration) = self.log.configuration();

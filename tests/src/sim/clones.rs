@@ -20,7 +20,7 @@ use super::tally::{Kind, Tally};
 
 const ADDRESSES: u64 = 8;
 const STEPS: u64 = 200;
-/// In which each of two copies has connected often enough to be reported.
+/// The rounds of connections after which two copies must be reported.
 const ROUNDS_OF_COPIES: u32 = 3;
 
 #[derive(Clone)]

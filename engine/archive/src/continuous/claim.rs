@@ -140,9 +140,9 @@ impl<'a> Claimant<'a> {
     /// Any member does this, since the one that has stepped aside may never be the writer.
     fn take_back(&mut self) -> Result<()> {
         let choose = |it: &Manifest| {
-            // A node that has left an image of this cluster has never written to a grown branch.
-            let is_grown_branch = it.cluster == self.cluster() && it.branch.is_some();
-            (self.set_aside.contains(&it.cluster) && !is_grown_branch).then(|| self.cluster())
+            // A copy of this cluster's image never owned a backup that has a branch.
+            let is_own_branch = it.cluster == self.cluster() && it.branch.is_some();
+            (self.set_aside.contains(&it.cluster) && !is_own_branch).then(|| self.cluster())
         };
         if !self.set_aside.is_empty()
             && ownership::hand_over(&self.shard.context.store, self.shard.number, choose)?

@@ -113,13 +113,13 @@ impl Members {
 
     /// The members to keep links to; `None` to keep the present links.
     ///
-    /// A configuration without this node may be from before it has joined. Its addresses may then
-    /// be those of an image, and in a managed cluster its ids may have meant other nodes. Since
+    /// A configuration without this node may be from before it joined. Its addresses may then be
+    /// those of an image, and in a managed cluster its ids may have meant other nodes. Since
     /// each link of a managed cluster passes through the application, only its voters connect to
     /// all members.
     fn members_to_link(&self, members: &[Member]) -> Option<Vec<KnownMember>> {
         let needs_all = match self.replica.with(Replica::consensus).membership {
-            Membership::Outside if !members.is_empty() => return None,
+            _ if !self.replica.with(Replica::has_been_member) => return None,
             _ if !self.peers.identity().is_managed => true,
             Membership::Member(role) => role == MemberRole::Voter,
             Membership::Outside | Membership::Removed => return None,

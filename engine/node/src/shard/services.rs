@@ -43,7 +43,7 @@ impl Shard {
         entries.collect()
     }
 
-    /// The status, after publishing impairments that are as recent as its applied index.
+    /// Publishes the current impairments, so that they match the status, which it returns.
     pub(super) fn published_status(&self) -> ringlite_replica::Status {
         (self.handle()).set_impairments(self.with_replica(Replica::impairments));
         self.status()

@@ -392,9 +392,9 @@ pub(crate) fn check_newcomer(
     catalogue.check_has_descriptors(context, databases_max.unwrap_or(0))
 }
 
-/// Checks that a member which joins again has only missed the response. A voter has got it, so this
-/// is an image of its directory from before then, which must not vote in its place. Another
-/// address indicates a clone, unless the operator has chosen the id.
+/// Checks that a member which joins again has only missed the response. A voter has received that
+/// response, so the request comes from an older image of its directory, which must not vote in its
+/// place. Another address indicates a clone, unless the operator has chosen the id.
 fn check_is_retry(member: &Member, has_id: bool, address: &str) -> Result<(), Error> {
     if member.role != MemberRole::Voter && (has_id || member.address == address) {
         return Ok(());

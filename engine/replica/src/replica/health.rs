@@ -51,6 +51,11 @@ impl Replica {
         (self.context.serving).then_some(self.context.last_write > LogIndex::ZERO)
     }
 
+    /// Whether this node's log has reached a configuration that contains it.
+    pub fn has_been_member(&self) -> bool {
+        self.context.raft.has_been_member()
+    }
+
     /// On each tick.
     pub(super) fn check_health(&mut self) {
         let has_leader = self.context.serving_leader().is_some();

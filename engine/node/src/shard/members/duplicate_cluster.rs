@@ -107,13 +107,11 @@ impl DuplicateDetector {
                  image or a copy of a directory from before that cluster had other members. It \
                  steps aside so that no client writes to outdated data. Start it again to rejoin"
             );
-            self.halt.give_way(claim, reason);
-        } else if !self.halt.is_raised()
-            && (self
-                .warns_until
-                .replace(Some(Instant::now() + WARNING_TIME)))
-            .is_none()
-        {
+            return self.halt.give_way(claim, reason);
+        }
+        let until = Instant::now() + WARNING_TIME;
+        let is_warning = self.warns_until.replace(Some(until)).is_some();
+        if !is_warning && !self.halt.is_raised() {
             let warning = format!(
                 "{member} expects one of its members at the address of node {node}, but is in \
                  another cluster. If node {node} was reset to an image, save its data, and start \

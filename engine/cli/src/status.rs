@@ -32,6 +32,7 @@ pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
     let leader = status.first.leader.as_ref().map(|leader| &leader.address);
     if let Some(leader) = leader.filter(|leader| *leader != address)
         && let Ok(of_leader) = request(leader, MEMBER_TIMEOUT)
+        && status.may_share_cluster(&of_leader)
     {
         status.first.members = of_leader.first.members;
         // Transactions run on the leader, but each node checkpoints them independently.

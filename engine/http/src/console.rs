@@ -127,7 +127,8 @@ async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
     let (own, mut databases) = http.node.overview().await;
     let id = own.first.id;
     let all = all_statuses(http, &own, Client::node_status).await;
-    let leaders = all.iter().filter(|status| status.first.is_serving_leader());
+    let leaders =
+        (all.iter()).filter(|it| it.first.is_serving_leader() && own.may_share_cluster(it));
     let mut status: NodeStatus = leaders
         .max_by_key(|it| it.first.term)
         .unwrap_or(&own)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use ringlite_log::branch::Branch;
 use ringlite_raft::{LogIndex, NodeId};
 use ringlite_replica::request::Account;
 use ringlite_replica::{ClusterSettings, Guidance, Impairment, Result, ShardPlace, shard_of};
@@ -131,6 +132,8 @@ pub struct Shards(Arc<Known>);
 #[derive(Default)]
 struct Known {
     handles: OnceLock<Box<[ShardHandle]>>,
+    /// The cluster's id at the start, and its replacement.
+    cluster: OnceLock<(u128, Arc<Branch>)>,
     /// The membership and leader that the first shard has published for the others.
     guidance: Mutex<Option<Guidance>>,
     /// The settings in effect; `None` until the first shard has read its log.
@@ -288,6 +291,16 @@ impl Shards {
     /// The members' addresses, as the first shard knows them.
     pub fn members(&self) -> Arc<[String]> {
         Arc::clone(&lock(&self.0.members))
+    }
+
+    /// The cluster's id as the status shows it, once the node has one.
+    pub(crate) fn cluster(&self) -> Option<String> {
+        let (initial, branch) = self.0.cluster.get()?;
+        Some(format!("{:032x}", branch.cluster().unwrap_or(*initial)))
+    }
+
+    pub(crate) fn set_cluster(&self, initial: u128, branch: Arc<Branch>) {
+        self.0.cluster.get_or_init(|| (initial, branch));
     }
 
     pub(crate) fn set_members(&self, addresses: impl Iterator<Item = String>) {

@@ -182,6 +182,7 @@ impl OtherShards {
             ShardHandle::new(commands, Arc::new(setup.readers()), cluster, shard)
         });
         setup.shards.set(handles.collect());
+        setup.shards.set_cluster(cluster, directory.branch());
         let channels = incoming.into_iter().zip(handoff);
         for (directory, (commands, arrivals)) in directory.shards().skip(1).zip(channels) {
             let number = directory.place().number;

@@ -56,6 +56,7 @@ impl NodeHandle {
             backup: self.shards.backup(Account::NODE),
             webhook: self.shards.webhook(Account::NODE),
             warnings: self.shards.warnings(),
+            cluster: self.shards.cluster(),
             ..NodeStatus::default()
         };
         (status, databases)

@@ -12,16 +12,21 @@ impl MemberStatus {
 }
 
 impl NodeStatus {
+    /// Whether the two nodes may be in one cluster. A node of another one may run at a member's
+    /// address, with the same id.
+    pub fn may_share_cluster(&self, other: &Self) -> bool {
+        let clusters = self.cluster.as_ref().zip(other.cluster.as_ref());
+        clusters.is_none_or(|(own, other)| own == other)
+    }
+
     /// Records which members have responded with a status, and adds their warnings and statements.
     pub fn add_probes(&mut self, responses: &[NodeStatus]) {
-        // A node of another cluster may run at a member's address, with the same id.
-        let is_own = |it: &&NodeStatus| {
-            it.cluster
-                .as_ref()
-                .zip(self.cluster.as_ref())
-                .is_none_or(|(its, own)| its == own)
-        };
-        let responses = Vec::from_iter(responses.iter().filter(is_own).cloned());
+        let responses = Vec::from_iter(
+            responses
+                .iter()
+                .filter(|it| self.may_share_cluster(it))
+                .cloned(),
+        );
         for member in &mut self.first.members {
             let own = responses.iter().find(|own| own.first.id == member.id);
             let views = responses

@@ -311,7 +311,7 @@ impl ClientConnection {
             certificate_days_left: certificate_days_left(self.gateway.transport.tls().cloned())
                 .await,
             losses_survived: None,
-            cluster: Some(format!("{:032x}", self.shard.peers().cluster())),
+            cluster: shards.cluster(),
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),
             webhook: shards.webhook(self.caller.account),

@@ -141,7 +141,8 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         lines.push(format!(
             "Node {node} will be the only member of its cluster, without {names}. Writes that they \
              acknowledged without it are lost. Never start them again with their old directories: \
-             empty these first. If a majority of the members can still run, do not do this."
+             move these aside, and keep them until you have checked the data. If a majority of the \
+             members can still run, do not do this."
         ));
     } else if !forced.identity_lost() {
         lines.push(format!("Node {node} is the only member of its cluster."));

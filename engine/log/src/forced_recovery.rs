@@ -96,7 +96,19 @@ impl ForcedRecovery {
     /// Reconstructs a lost identity from the other files. Its remaining fields do not matter to a
     /// single node.
     fn reconstruct_identity(root: &Path, lock: &DirectoryLock) -> Result<Identity, StorageError> {
-        let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0), |_| true)?;
+        let shard = shard_directory::path_in(root, 0);
+        // One of the manifests may be another node's.
+        let states = hard_state::copies(&shard);
+        let stamps = manifest::copies(&shard)
+            .into_iter()
+            .flatten()
+            .map(|it| it.0);
+        let stamp = stamps.max_by_key(|stamp| {
+            let has_state = (states.iter().flatten()).any(|it| it.incarnation == stamp.incarnation);
+            (has_state, stamp.sequence)
+        });
+        let path = shard.join("manifest");
+        let stamp = stamp.ok_or(StorageError::ManifestLost { path })?;
         let mut identity = Identity::new(NodeId(0), stamp.incarnation, Vec::new());
         identity.cluster = Some(stamp.cluster);
         identity.shards = shard_directory::count_shards(root);
@@ -123,10 +135,7 @@ impl ForcedRecovery {
         lock: DirectoryLock,
     ) -> Result<Self, StorageError> {
         let owner = identity.owner_of_files(number);
-        let mut directory = ShardDirectory::new(root, owner);
-        if !identity.is_reconstructed {
-            directory = directory.among(identity.shards);
-        }
+        let directory = ShardDirectory::new(root, owner).among(identity.shards);
         let newest = hard_state::copies(&directory.path()).into_iter().flatten();
         let is_own = |it: &HardStateRecord| {
             (it.cluster, it.incarnation) == (owner.cluster, owner.incarnation)
@@ -317,6 +326,18 @@ impl ForcedRecovery {
         let former = first.other_members();
         if !former.is_empty() {
             Hint::FormerMembers.save(&root, &former)?;
+        }
+        let mut dropped: BTreeSet<(u32, u64)> = Hint::DroppedDatabases.load(&root);
+        for shard in &shards {
+            dropped.extend(
+                shard
+                    .missing
+                    .iter()
+                    .map(|it| (shard.place().number, it.id.0.0)),
+            );
+        }
+        if !dropped.is_empty() {
+            Hint::DroppedDatabases.save(&root, &dropped)?;
         }
         identity.is_half_forced = true;
         identity.save(&root)?;

@@ -1,5 +1,5 @@
-//! Small JSON files with what a node has learned about other members. A node runs without them, so
-//! a missing or corrupt file counts as empty.
+//! Small JSON files with what a node has learned, mostly about other members. A node runs without
+//! them, so a missing or corrupt file counts as empty.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -23,6 +23,8 @@ pub enum Hint {
     RejectedRecoveries,
     /// The addresses of the members that `ringlite recover` has removed, by incarnation.
     FormerMembers,
+    /// The shards and ids of the databases that `ringlite recover` has dropped as missing.
+    DroppedDatabases,
 }
 
 impl Hint {
@@ -32,6 +34,7 @@ impl Hint {
             Hint::RecoveredMembers => "recovered-members",
             Hint::RejectedRecoveries => "rejected-recoveries",
             Hint::FormerMembers => "former-members",
+            Hint::DroppedDatabases => "dropped-databases",
         })
     }
 

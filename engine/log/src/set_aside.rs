@@ -17,14 +17,26 @@ pub(super) fn replaced_path(root: &Path, incarnation: u64) -> PathBuf {
     root.join(format!("{REPLACED}{incarnation:016x}"))
 }
 
-/// The directory for the data that yields to a claim.
+/// The directory for the data that yields to a claim. Copies of one image have the same name, so a
+/// number is added if that has earlier data. An interrupted move continues in the same directory.
 pub(super) fn path_for(root: &Path, claim: &Claim, identity: &Identity) -> PathBuf {
     let (incarnation, origin) = (identity.incarnation, identity.cluster.map_or(0, origin_of));
-    root.join(match claim.reason {
+    let name = match claim.reason {
         // A member that has yielded in a comparison has its earlier data under this incarnation.
         ClaimReason::Recovery => format!("{REPLACED}{incarnation:016x}-{origin:016x}"),
         _ => format!("{BOOTSTRAPPED}{incarnation:016x}"),
-    })
+    };
+    let path = |number: u32| match number {
+        1 => root.join(&name),
+        _ => root.join(format!("{name}.{number}")),
+    };
+    let last = (2..u32::MAX)
+        .take_while(|it| path(*it).exists())
+        .last()
+        .unwrap_or(1);
+    let has = |directory: &Path, shard| shard_directory::path_in(directory, shard).exists();
+    let is_taken = (0..identity.shards).any(|shard| has(root, shard) && has(&path(last), shard));
+    path(last + u32::from(is_taken))
 }
 
 /// The complete copies that recoveries have replaced.

@@ -140,7 +140,10 @@ impl ShardDirectory {
                     .is_none_or(|count| ShardPlace { number, count }.owns(name))
             };
             (stamp.cluster, stamp.incarnation) == (self.owner.cluster, self.owner.incarnation)
-                && manifest.databases.iter().all(|it| owns(&it.name))
+                && manifest.databases.iter().all(|it| {
+                    // A recovery with too few shards leaves such databases.
+                    owns(&it.name) || self.databases().join(&it.name).exists()
+                })
         };
         manifest::load(&self.path(), is_own).or_else(|error| {
             let path = self.path().join("manifest");
@@ -170,8 +173,8 @@ impl ShardDirectory {
             found: name(found),
             wanted: format!(
                 "{}: put this node's own file back, or start it with an empty data directory and \
-                 --join. {last_remedy}. If the file `identity` is the wrong one instead, remove \
-                 it, and run `ringlite recover`",
+                 --join. {last_remedy}. If a single node's file `identity` is the wrong one \
+                 instead, remove it, and run `ringlite recover`",
                 name(wanted)
             ),
         })

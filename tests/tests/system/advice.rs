@@ -155,15 +155,31 @@ fn a_file_that_is_put_back_after_recover_has_dropped_it_is_set_aside() {
     let mut nodes = cluster(directory.path(), [1, 0, 0], &[]);
     nodes.stop(0);
     let shard = nodes.nodes[0].data.join("shard-0");
-    let (file, moved) = (shard.join("databases/app"), directory.path().join("app"));
-    let content = fs::read(&file).unwrap();
-    fs::rename(&file, &moved).unwrap();
+    let (databases, moved) = (shard.join("databases"), directory.path().join("moved"));
+    let content = fs::read(databases.join("app")).unwrap();
+    fs::rename(&databases, &moved).unwrap();
     nodes.recover(0);
-    fs::rename(&moved, &file).unwrap();
+    fs::rename(&moved, &databases).unwrap();
     nodes.restart(0);
     wait_for_warning(&nodes, 0, "has set aside a database file", true);
     assert_eq!(
         fs::read(shard.join("set-aside/app.unlisted-1")).unwrap(),
+        content
+    );
+
+    // A copy without checksums, after an ordinary drop.
+    let mut client = nodes.leader();
+    client.open("app").unwrap();
+    client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    nodes.stop(0);
+    nodes.restart(0);
+    nodes.leader().drop_database("app").unwrap();
+    nodes.stop(0);
+    fs::write(databases.join("app"), &content).unwrap();
+    nodes.restart(0);
+    nodes.leader();
+    assert_eq!(
+        fs::read(shard.join("set-aside/app.unlisted-2")).unwrap(),
         content
     );
 }

@@ -34,6 +34,10 @@ fn copy_of(nodes: &mut Nodes, original: usize) -> usize {
 
 fn copy_directory(nodes: &Nodes, from: usize, to: usize) {
     drop(std::fs::remove_dir_all(&nodes.nodes[to].data));
+    copy_over(nodes, from, to);
+}
+
+fn copy_over(nodes: &Nodes, from: usize, to: usize) {
     let mut copy = Command::new("cp");
     copy.arg("-aT")
         .args([from, to].map(|at| &nodes.nodes[at].data));
@@ -394,18 +398,37 @@ fn a_member_that_is_rebuilt_from_the_image_of_its_cluster_steps_aside() {
     let first = run_alone(&mut nodes, None);
     let image = copy_of(&mut nodes, first);
     let [member, _] = grow(&mut nodes, first);
-    nodes.kill(member);
-    copy_directory(&nodes, image, member);
-    nodes.restart(member);
-    wait_until("an exit", || {
-        nodes
-            .has_exited(member)
-            .then_some(())
-            .ok_or(nodes.words(member))
-    });
-    nodes.kill(member);
-    nodes.restart(member);
-    wait_for_status(&nodes, member, |status| member_count(status) == 3);
+    // The second time, it has data from the same image set aside already.
+    for _ in 0..2 {
+        wait_until("saved homes", || {
+            let homes = std::fs::read_to_string(nodes.nodes[first].data.join("peer-homes"))
+                .unwrap_or_default();
+            let identity =
+                std::fs::read_to_string(nodes.nodes[member].data.join("identity")).unwrap();
+            let identity: Value = serde_json::from_str(identity.lines().next().unwrap()).unwrap();
+            let is_known = homes.contains(&identity["incarnation"].to_string());
+            (is_known && nodes.nodes[member].data.join("peer-homes").exists())
+                .then_some(())
+                .ok_or(homes)
+        });
+        nodes.kill(member);
+        let data = &nodes.nodes[member].data;
+        std::fs::remove_dir_all(data.join("shard-0")).unwrap();
+        std::fs::remove_file(data.join("peer-homes")).unwrap();
+        copy_over(&nodes, image, member);
+        nodes.restart(member);
+        wait_until("an exit", || {
+            nodes
+                .has_exited(member)
+                .then_some(())
+                .ok_or(nodes.words(member))
+        });
+        nodes.kill(member);
+        nodes.restart(member);
+        wait_for_status(&nodes, member, |status| {
+            member_count(status) == 3 && status["leader"].is_object()
+        });
+    }
 }
 
 #[test]

@@ -105,7 +105,9 @@ impl DuplicateDetector {
             let reason = format!(
                 "{member} lists this node as a member of its cluster, but this node runs on an \
                  image or a copy of a directory from before that cluster had other members. It \
-                 steps aside so that no client writes to outdated data. Start it again to rejoin"
+                 steps aside so that no client writes to outdated data. Start it again to rejoin. \
+                 If the others have no quorum without it, first run `ringlite recover` on one of \
+                 them"
             );
             return self.halt.give_way(claim, reason);
         }

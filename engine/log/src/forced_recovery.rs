@@ -393,6 +393,10 @@ impl ForcedRecovery {
             self.recovered.manifest.log.segment = segment;
             self.save_manifest()?;
         }
+        // The hard state and the directory of the log may have been created again.
+        let shard = self.directory.path();
+        let synced = File::open(&shard).and_then(|directory| directory.sync_all());
+        synced.map_err(|source| StorageError::io("sync", &shard, source))?;
         Ok(Outcome {
             kept,
             node: NodeId(self.identity.node),

@@ -1,13 +1,14 @@
-//! Keeps a file that an operator has put in the place of a dropped database. While the manifest
-//! still lists that database, the replay of its drop would delete the file.
+//! Keeps a file that an operator has put in the place of a dropped database. The replay of that
+//! database's creation, restore or drop would delete the file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use ringlite_replica::DatabaseFile;
+use ringlite_replica::payload::DatabaseAct;
 use ringlite_runtime::database_mark;
 use ringlite_runtime::set_aside::SetAside;
-use ringlite_vfs::{holds_data, seems_to_match_checksums};
+use ringlite_vfs::{holds_data, is_companion, seems_to_match_checksums};
 
 use super::recovery::Recovered;
 use super::{Hint, StorageError};
@@ -19,25 +20,60 @@ impl Recovered {
     /// The log cannot be read, or a file cannot be moved.
     pub fn set_aside_files_of_dropped_names(&self) -> Result<(), StorageError> {
         let directory = self.directory.databases();
+        for name in [self.foreign_listed()?, self.foreign_unlisted()?].concat() {
+            let moved = SetAside::of(&directory).move_unlisted(&name);
+            moved.map_err(|source| StorageError::io("set aside", &directory.join(name), source))?;
+        }
+        Ok(())
+    }
+
+    /// Those with a name that the manifest still lists.
+    fn foreign_listed(&self) -> Result<Vec<String>, StorageError> {
+        let directory = self.directory.databases();
         let mut unknown = Vec::from_iter(&self.manifest.databases);
         let missing: BTreeSet<(u32, u64)> = Hint::DroppedDatabases.load(self.directory.data());
         unknown.retain(|it| {
             let was_missing = missing.contains(&(self.directory.owner().shard, it.id.0.0));
             holds_data(&directory, &it.name) && (was_missing || !may_be_own(&directory, it))
         });
+        let mut names = Vec::new();
         if unknown.is_empty() {
-            return Ok(());
+            return Ok(names);
         }
         // A node learns that its last entries are committed only once it has a leader.
         let ended = self.ended_up_to(self.end().index)?;
         for database in unknown.into_iter().filter(|it| ended.contains(&it.id)) {
             let path = directory.join(&database.name);
-            let failed = |source| StorageError::io("set aside", &path, source);
+            let failed = |source| StorageError::io("examine", &path, source);
             if !database_mark::belongs_to_another(&path, database.id.0.0).map_err(failed)? {
-                (SetAside::of(&directory).move_unlisted(&database.name)).map_err(failed)?;
+                names.push(database.name.clone());
             }
         }
-        Ok(())
+        Ok(names)
+    }
+
+    /// Those with another name that the log uses. Before a manifest lists a database, its file has
+    /// data only if it was restored.
+    fn foreign_unlisted(&self) -> Result<Vec<String>, StorageError> {
+        let directory = self.directory.databases();
+        let listed = BTreeSet::from_iter(self.manifest.databases.iter().map(|it| &it.name));
+        let files = directory.read_dir().into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(files.filter_map(|it| it.file_name().into_string().ok()));
+        names.retain(|it| !listed.contains(it) && !is_companion(it) && holds_data(&directory, it));
+        if names.is_empty() {
+            return Ok(names);
+        }
+        // For each name that the log uses: its last entry, if that is a restore.
+        let (mut restores, mut dropped) = (BTreeMap::new(), BTreeSet::new());
+        self.for_each_act(self.end().index, |index, act| match act {
+            DatabaseAct::Create { name, .. } => _ = restores.insert(name, None),
+            DatabaseAct::FinishRestore { name, .. } => _ = restores.insert(name, Some(index)),
+            DatabaseAct::Drop { database } => _ = dropped.insert(database.0),
+            _ => {}
+        })?;
+        let is_foreign = |restore: &Option<_>| restore.is_none_or(|it| dropped.contains(&it));
+        names.retain(|name| restores.get(name).is_some_and(is_foreign));
+        Ok(names)
     }
 }
 

@@ -16,7 +16,7 @@ use ringlite_raft::{
 };
 use ringlite_replica::{
     ClusterSettings, DatabaseFile, DatabaseId, ShardPlace, member,
-    payload::{self, DatabaseAct, Section, encode_act},
+    payload::{self, DatabaseAct, encode_act},
 };
 
 use super::directory_lock::DirectoryLock;
@@ -656,30 +656,17 @@ fn lost_drops(recovered: &Recovered) -> Result<Vec<DatabaseId>, StorageError> {
     // A manifest without databases has that index in another field.
     let applied = applied.unwrap_or(recovered.manifest.owed);
     let mut made = BTreeSet::new();
-    for record in &recovered.log().records {
-        if record.kind != EntryKind::Data || record.index > applied {
-            continue;
-        }
-        // A payload that cannot be decoded is skipped: the next start rejects it, and reports why.
-        let payload = recovered.entry(record)?.payload;
-        for section in payload::decode(&payload).unwrap_or_default() {
-            match section {
-                Section::Act(DatabaseAct::Create { .. }) => {
-                    made.insert(DatabaseId(record.index));
-                }
-                Section::Act(DatabaseAct::FinishRestore { replaces, .. }) => {
-                    made.insert(DatabaseId(record.index));
-                    if let Some(database) = replaces {
-                        made.remove(&database);
-                    }
-                }
-                Section::Act(DatabaseAct::Drop { database }) => {
-                    made.remove(&database);
-                }
-                _ => {}
+    recovered.for_each_act(applied, |index, act| match act {
+        DatabaseAct::Create { .. } => _ = made.insert(DatabaseId(index)),
+        DatabaseAct::FinishRestore { replaces, .. } => {
+            made.insert(DatabaseId(index));
+            if let Some(database) = replaces {
+                made.remove(&database);
             }
         }
-    }
+        DatabaseAct::Drop { database } => _ = made.remove(&database),
+        _ => {}
+    })?;
     for database in databases {
         made.remove(&database.id);
     }

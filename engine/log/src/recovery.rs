@@ -12,7 +12,8 @@ use ringlite_raft::{
     RecordHeader, RecordPosition, RecoveredLog, RestoredLog, SegmentScan, decode_header,
     hides_record, record_bytes,
 };
-use ringlite_replica::{DatabaseFile, DatabaseId, payload};
+use ringlite_replica::payload::{self, DatabaseAct, Section};
+use ringlite_replica::{DatabaseFile, DatabaseId};
 
 use super::StorageError;
 use super::hard_state::{self, HardStateRecord};
@@ -331,6 +332,24 @@ impl Recovered {
             }
         }
         Ok(ended)
+    }
+
+    /// Calls `each` for every act on a database in the entries up to `last`.
+    pub(super) fn for_each_act(
+        &self,
+        last: LogIndex,
+        mut each: impl FnMut(LogIndex, DatabaseAct),
+    ) -> Result<(), StorageError> {
+        let records = self.log.records.iter();
+        for record in records.filter(|it| it.kind == EntryKind::Data && it.index <= last) {
+            // A payload that cannot be decoded is rejected later, when it is applied.
+            for section in payload::decode(&self.entry(record)?.payload).unwrap_or_default() {
+                if let Section::Act(act) = section {
+                    each(record.index, act);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The entry of a record.

@@ -167,14 +167,19 @@ fn a_file_that_is_put_back_after_recover_has_dropped_it_is_set_aside() {
         content
     );
 
-    // A copy without checksums, after an ordinary drop.
+    // A copy without checksums, after a crash between an ordinary drop and the next manifest.
     let mut client = nodes.leader();
     client.open("app").unwrap();
     client.execute("CREATE TABLE t (a)", &[]).unwrap();
     nodes.stop(0);
+    let manifests = ["manifest.a", "manifest.b"].map(|name| shard.join(name));
+    let manifests = manifests.map(|path| (fs::read(&path).unwrap(), path));
     nodes.restart(0);
     nodes.leader().drop_database("app").unwrap();
-    nodes.stop(0);
+    nodes.kill(0);
+    for (bytes, path) in manifests {
+        fs::write(path, bytes).unwrap();
+    }
     fs::write(databases.join("app"), &content).unwrap();
     nodes.restart(0);
     nodes.leader();

@@ -36,7 +36,7 @@ pub(crate) struct Checkpoints {
     /// The databases that are being written in the background, each up to this entry if readers
     /// allow.
     background: BTreeMap<DatabaseId, Option<LogIndex>>,
-    /// Whether a file holds more than the last manifest records.
+    /// Whether the last manifest lacks a change of the files, such as a repair or a removal.
     pub(super) is_unrecorded: bool,
     /// Whether another database was due for a checkpoint at the last tick.
     pub(super) has_backlog: bool,
@@ -131,6 +131,7 @@ impl Databases {
         let mut states = self.catalogue.iter().map(|(_, state)| state);
         context.is_flushing
             && self.checkpoints.is_idle()
+            && !self.checkpoints.is_unrecorded
             && speculation.batch().is_empty()
             && states.all(|it| (it.file.is_clean() || it.is_wrong()) && !it.has_in_flight())
     }

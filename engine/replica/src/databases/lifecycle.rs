@@ -128,6 +128,8 @@ impl Databases {
     pub(crate) fn forget_database(&mut self, database: DatabaseId) -> Option<String> {
         let name = self.catalogue.remove(database)?;
         self.staged.forget(database);
+        // While the manifest lists it, a restart takes any file of that name for its file.
+        self.checkpoints.is_unrecorded = true;
         Some(name)
     }
 }

@@ -6,7 +6,9 @@ use std::process::Command;
 use ringlite_tests::nodes::Nodes;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::{PROGRAM, SUFFIXES, assert_rows, cluster, path_of, read, session, wait_for_log, write};
+use super::{
+    PROGRAM, SUFFIXES, assert_rows, cluster, lead, path_of, read, session, wait_for_log, write,
+};
 
 fn set_aside(nodes: &Nodes, number: usize) -> PathBuf {
     nodes.nodes[number].data.join("shard-0/set-aside")
@@ -39,6 +41,40 @@ fn a_file_that_was_copied_in_is_set_aside_when_its_name_is_needed() {
     assert_rows(&nodes, 100);
     assert_eq!(std::fs::read(kept("2")).unwrap(), b"pages");
     assert_eq!(std::fs::read(kept("2-wal")).unwrap(), b"commits");
+}
+
+/// The log still has the entry that has created or restored the database.
+#[test]
+fn a_file_that_was_copied_in_with_its_checksums_after_a_drop_is_kept() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    // The others keep their logs for it.
+    nodes.stop(2);
+    let files = read(&nodes, 2, "app");
+    for (round, origin) in (1..).zip(["listed", "created", "restored"]) {
+        match origin {
+            "listed" => {
+                nodes.stop(0);
+                nodes.restart(0);
+            }
+            "created" => _ = session(&nodes, "app"),
+            _ => {
+                let file = set_aside(&nodes, 0).join("app.unlisted-1");
+                run(&["restore", &nodes.nodes[0].address, "app"], &file);
+            }
+        }
+        lead(&nodes, 0);
+        session(&nodes, "other").drop_database("app").unwrap();
+        nodes.stop(0);
+        write(&nodes, 0, &files);
+        nodes.restart(0);
+        lead(&nodes, 0);
+        // If no replayed entry needs the name, the file stays in its place until then.
+        session(&nodes, "app");
+        session(&nodes, "other").drop_database("app").unwrap();
+        let kept = set_aside(&nodes, 0).join(format!("app.unlisted-{round}"));
+        assert!(std::fs::read(kept).unwrap() == files[0], "{origin}");
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use ringlite_tests::nodes::{Nodes, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::http::status_of;
+use super::http::{json_of, status_of};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 
@@ -230,19 +230,7 @@ fn a_reset_first_node_that_has_grown_again_keeps_its_writes() {
         assert_eq!(rows_after(&nodes, new, INSERT), 5);
         assert_eq!(rows_after(&nodes, old[0], INSERT), 3);
 
-        // The other cluster's node 1 does not count as reachable.
-        let mut command = Command::new(PROGRAM);
-        command.args(["cluster", "status", &nodes.nodes[old[0]].address]);
-        let status: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
-        assert_eq!(
-            status["members"][0]["applied_index"],
-            Value::Null,
-            "{status}"
-        );
-        assert!(
-            !status["warnings"].to_string().contains("expects one of"),
-            "{status}"
-        );
+        assert_ignores_other_node_1(&mut nodes, old);
 
         // The advice for a reused address.
         let mut leader = Client::connect(
@@ -253,6 +241,26 @@ fn a_reset_first_node_that_has_grown_again_keeps_its_writes() {
         leader.remove_member(1).unwrap();
         wait_for_status(&nodes, first, |status| status["warnings"].is_null());
     }
+}
+
+/// The node at the address of these members' node 1 leads another cluster.
+fn assert_ignores_other_node_1(nodes: &mut Nodes, members: [usize; 2]) {
+    let address = nodes.nodes[members[0]].address.clone();
+    let mut command = Command::new(PROGRAM);
+    command.args(["cluster", "status", &address]);
+    let status: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
+    assert!(status["members"][0]["applied_index"].is_null(), "{status}");
+    assert!(
+        !status["warnings"].to_string().contains("expects one of"),
+        "{status}"
+    );
+
+    nodes.kill(members[1]);
+    wait_for_status(nodes, members[0], |status| status["leader"].is_null());
+    let shown = json_of(&address, "/console/status");
+    assert_eq!(shown["status"]["cluster"], status["cluster"]);
+    nodes.restart(members[1]);
+    rows_after(nodes, members[0], "DELETE FROM t WHERE 0");
 }
 
 /// As in a cluster that has grown under an older version, or on a full disk.

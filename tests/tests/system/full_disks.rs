@@ -7,6 +7,8 @@ use ringlite_tests::scene::integer;
 use ringlite_tests::small_disk::SmallDisk;
 use tempfile::TempDir;
 
+use super::http::status_of;
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DISK_BYTES: usize = 64 << 20;
 const ROW_BYTES: usize = 200_000;
@@ -201,6 +203,11 @@ fn a_member_with_space_for_one_copy_overwrites_its_files() {
         let before = count(nodes);
         nodes.restart(2);
         wait_until("a repair", || {
+            let address = &nodes.nodes[2].address;
+            Client::connect_to(address).map_err(|error| error.to_string())?;
+            // Such a request may still be waiting when the snapshot without the files arrives.
+            let status = status_of(address, "/readyz?sync&timeout=10s");
+            assert!(status == 503 || nodes.words(2).contains("repaired database app"));
             (count(nodes) > before).then_some(()).ok_or(nodes.words(2))
         });
     };

@@ -88,6 +88,10 @@ pub(crate) fn status_of(address: &str, path: &str) -> u16 {
     ask(address, "GET", path, "").status
 }
 
+pub(crate) fn json_of(address: &str, path: &str) -> Value {
+    ask(address, "GET", path, "").json()
+}
+
 /// The results of a request that was served.
 pub(crate) fn results(address: &str, path: &str, body: &Value) -> Value {
     let answer = ask(address, "POST", path, &body.to_string());

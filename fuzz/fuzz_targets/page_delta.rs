@@ -13,7 +13,7 @@ use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 fuzz_target!(|data: &[u8]| {
     let term = Term(1);
     let _ = ringlite_replica::Hold::decode(data);
-    drop(ringlite_replica::FollowerReport::decode(data));
+    drop(ringlite_replica::MemberReport::decode(data));
     let _ = ringlite_replica::DigestReport::decode(data);
     if let Ok(message) = DeltaMessage::decode(term, &Bytes::copy_from_slice(data))
         && let Message::Application { body, .. } = message.encode(term)

@@ -74,7 +74,7 @@ pub use interface::{
 };
 pub use member::NodeAddress;
 pub use members::{
-    Caller, FollowerReport, FormatLevels, GuidanceStamp, Hold, Impairment, OwnCluster, follows,
+    Caller, FormatLevels, GuidanceStamp, Hold, Impairment, MemberReport, OwnCluster, follows,
     is_duplicate, is_young, succession,
 };
 pub use positions::Positions;

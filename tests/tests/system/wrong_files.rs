@@ -10,6 +10,8 @@ use std::process::Command;
 use ringlite::{Client, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
 
+use super::http::status_of;
+
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const SUFFIXES: [&str; 2] = ["", ".sum"];
 
@@ -116,6 +118,39 @@ fn a_voter_fetches_a_missing_older_or_foreign_file() {
             nodes.words(2).contains("repaired database app"),
             "{mistake}"
         );
+    }
+}
+
+#[test]
+fn no_node_names_a_leader_while_no_running_voter_has_a_file() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    (0..3).for_each(|number| _ = nodes.stop(number));
+    for number in [0, 1] {
+        std::fs::remove_file(path_of(&nodes, number, "app")).unwrap();
+        nodes.restart(number);
+    }
+    let addresses = [0, 1].map(|number| nodes.nodes[number].address.clone());
+    let status = |address: &String| Client::connect_to(address).and_then(|mut it| it.status());
+    wait_until("an election without a serving leader", || {
+        let [Ok(one), Ok(other)] = addresses.each_ref().map(status) else {
+            return Err("no status".to_owned());
+        };
+        let both = [&one, &other];
+        let has_elected = both.iter().any(|it| it["role"] == "leader")
+            && both.iter().all(|it| it["commit_index"] == it["last_index"]);
+        let is_ready = addresses.iter().any(|it| status_of(it, "/readyz") == 200);
+        (has_elected && !is_ready && both.iter().all(|it| it["leader"].is_null()))
+            .then_some(())
+            .ok_or(format!("{one} {other}"))
+    });
+    nodes.restart(2);
+    add_rows(&nodes, "app");
+    for address in &addresses {
+        wait_until("readiness", || match status_of(address, "/readyz") {
+            200 => Ok(()),
+            other => Err(other.to_string()),
+        });
     }
 }
 

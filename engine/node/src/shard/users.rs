@@ -156,7 +156,9 @@ impl UsersDatabase {
     }
 
     async fn committed_at_leader(&self) -> Option<u64> {
-        let address = self.replica.leader(&self.peers)?.address;
+        // A leader that cannot serve still knows what is committed.
+        let leader = self.replica.with(Replica::leader_id)?;
+        let address = self.peers.address_of(leader)?.address;
         let transport = self.peers.transport().clone();
         let request = executor::unblock(move || {
             let options = ClientOptions {

@@ -69,10 +69,15 @@ impl Context {
     }
 
     /// The leader that serves requests, as far as this node knows. It names itself only once it
-    /// serves.
+    /// serves, and another node unless that reports that it cannot.
     pub(crate) fn serving_leader(&self) -> Option<ringlite_raft::NodeId> {
         let leader = self.raft.leader()?;
-        (leader != self.raft.id() || self.serving).then_some(leader)
+        let is_current = |(term, _)| term == self.raft.status().term;
+        let serves = match leader == self.raft.id() {
+            true => self.serving,
+            false => !self.impaired_leader.is_some_and(is_current),
+        };
+        serves.then_some(leader)
     }
 
     /// The serving leader with its address, if that is known.

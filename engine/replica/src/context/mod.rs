@@ -9,7 +9,7 @@ mod membership;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Raft, Role};
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Raft, Role, Term};
 
 use crate::log_window::LogWindow;
 use crate::{Config, DiskSpace, Effect};
@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) last_write: LogIndex,
     /// Whether this node is the leader and has applied its no-op entry.
     pub(crate) serving: bool,
+    /// The term whose leader has reported that it cannot serve, and the tick at which that expires.
+    pub(crate) impaired_leader: Option<(Term, u64)>,
     /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
     pub(crate) is_flushing: bool,
     /// The state of this node's disk.
@@ -44,6 +46,7 @@ impl Context {
             applied,
             last_write: applied,
             serving: false,
+            impaired_leader: None,
             is_flushing: false,
             disk_space: DiskSpace::default(),
             effects: VecDeque::new(),

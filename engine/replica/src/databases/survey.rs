@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::payload::{DatabaseAct, encode_act};
 use crate::{DatabaseEffect, DatabaseId, USERS_DATABASE};
 
-/// The first byte of the message. Those of deltas, holds and follower reports are lower.
+/// The first byte of the message. Those of deltas, holds and member reports are lower.
 const REPORT_KIND: u8 = 5;
 /// The most databases in one survey, all of which a member examines in one iteration.
 const DATABASES_MAX: usize = 32;

@@ -33,7 +33,7 @@ pub use preferred_leader::Hold;
 use preferred_leader::Preference;
 pub(crate) use preferred_leader::preferred_standby;
 use reports::Reports;
-pub use reports::{FollowerReport, Impairment};
+pub use reports::{Impairment, MemberReport};
 use secondary_shards::Following;
 pub(crate) use secondary_shards::WantedTransfer;
 pub use secondary_shards::{GuidanceStamp, follows};

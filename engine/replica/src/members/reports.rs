@@ -1,7 +1,7 @@
-//! What followers report to their leader beyond Raft's responses: why they could not take over, and
-//! which voters they cannot reach.
+//! What members report beyond Raft's messages. A follower reports to its leader why it could not
+//! take over, and which voters it cannot reach. A leader reports to all why it cannot serve.
 //!
-//! A follower repeats its report while it has something to say, and the leader forgets a report
+//! A member repeats its report while it has something to say, and the receiver forgets a report
 //! that is not repeated. So a lost message, or a member of an older version, needs no special case.
 
 use std::collections::BTreeMap;
@@ -58,16 +58,16 @@ impl Impairment {
     }
 }
 
-/// A follower's report.
+/// A member's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FollowerReport {
+pub struct MemberReport {
     /// Its own impairment, if it has one.
     pub impairment: Option<Impairment>,
     /// The voters that do not respond to it. It checks that only if it outranks the leader.
     pub unreached: Vec<NodeId>,
 }
 
-impl FollowerReport {
+impl MemberReport {
     /// Its message, which belongs to no term.
     pub fn encode(&self) -> Message {
         let mut body = vec![REPORT_KIND, self.impairment.map_or(0, |it| it as u8)];
@@ -93,18 +93,23 @@ impl FollowerReport {
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     /// Each member's last report, with the tick at which it expires.
-    received: BTreeMap<NodeId, (FollowerReport, u64)>,
+    received: BTreeMap<NodeId, (MemberReport, u64)>,
     /// The tick until which each voter counts as reached.
     reached_until: BTreeMap<NodeId, u64>,
     next_at: u64,
-    /// Whether the leader may still hold a report that is not empty.
+    /// Whether a receiver may still hold a report that is not empty.
     has_reported: bool,
 }
 
 impl Reports {
-    pub(crate) fn receive(&mut self, context: &Context, from: NodeId, report: FollowerReport) {
-        let lifetime = LIFETIME_TIMEOUTS * context.election_ticks();
-        self.received.insert(from, (report, context.now + lifetime));
+    pub(crate) fn receive(&mut self, context: &mut Context, from: NodeId, report: MemberReport) {
+        let until = context.now + LIFETIME_TIMEOUTS * context.election_ticks();
+        if context.raft.leader() == Some(from) {
+            let term = context.raft.status().term;
+            context.impaired_leader = report.impairment.map(|_| (term, until));
+        } else {
+            self.received.insert(from, (report, until));
+        }
     }
 
     /// Records a response to a probe, or to any other pre-vote.
@@ -129,21 +134,27 @@ impl Reports {
         }
         self.received.retain(|_, (_, until)| *until > now);
         self.reached_until.retain(|_, until| *until > now);
-        let leader = context.raft.leader().filter(|leader| *leader != id);
+        context.impaired_leader.take_if(|(_, until)| *until <= now);
         let is_due = now >= self.next_at && context.format_level() >= FormatLevel::UNATTENDED;
-        let Some(leader) = leader.filter(|_| is_due) else {
+        let Some(leader) = context.raft.leader().filter(|_| is_due) else {
             return;
         };
         self.next_at = now + u64::from(context.config.raft.heartbeat_ticks.min(INTERVAL_TICKS_MAX));
         let mut unreached = probe_voters(context, leader);
         unreached.retain(|voter| !self.reached_until.contains_key(voter));
-        let report = FollowerReport {
-            impairment: own(context),
+        let report = MemberReport {
+            impairment: (!context.serving).then(|| own(context)).flatten(),
             unreached,
         };
-        let has_content = report != FollowerReport::default();
+        let has_content = report != MemberReport::default();
         if std::mem::replace(&mut self.has_reported, has_content) || has_content {
-            send(context, leader, report.encode());
+            let receivers = match leader == id {
+                true => Vec::from_iter(context.raft.peers().map(|peer| peer.id)),
+                false => vec![leader],
+            };
+            for to in receivers {
+                send(context, to, report.encode());
+            }
         }
     }
 
@@ -200,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    fn body_of(report: &FollowerReport) -> Vec<u8> {
+    fn body_of(report: &MemberReport) -> Vec<u8> {
         match report.encode() {
             Message::Application { body, .. } => body.to_vec(),
             other => panic!("{other:?}"),
@@ -209,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_report_has_its_documented_bytes() {
-        let report = FollowerReport {
+        let report = MemberReport {
             impairment: Some(Impairment::MissingFile),
             unreached: vec![NodeId(258)],
         };
@@ -226,7 +237,7 @@ mod tests {
         ) {
             let body = [&[kind, code][..], &rest].concat();
             let is_report = kind == REPORT_KIND && code <= 6 && rest.len() % 8 == 0;
-            let again = FollowerReport::decode(&body).as_ref().map(body_of);
+            let again = MemberReport::decode(&body).as_ref().map(body_of);
             prop_assert_eq!(again, is_report.then_some(body));
         }
     }

@@ -22,7 +22,7 @@ use crate::clients::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::Databases;
 use crate::deltas::Deltas;
-use crate::members::{FollowerReport, Hold, Members};
+use crate::members::{Hold, MemberReport, Members};
 use crate::request::{MayWrite, Reply, RequestId, SessionId, Until};
 use crate::speculation::Speculation;
 use crate::writes::{SavedWrites, WriteTable};
@@ -431,8 +431,11 @@ impl Replica {
                 if let Some(hold) = Hold::decode(body) {
                     return (self.members.preference).receive(&self.context, from, *term, hold);
                 }
-                if let Some(report) = FollowerReport::decode(body) {
-                    return self.members.reports.receive(&self.context, from, report);
+                if let Some(report) = MemberReport::decode(body) {
+                    return self
+                        .members
+                        .reports
+                        .receive(&mut self.context, from, report);
                 }
                 if let Some(report) = DigestReport::decode(body) {
                     return self.databases.surveys.receive(from, report);

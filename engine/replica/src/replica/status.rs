@@ -405,8 +405,7 @@ impl Replica {
         self.context.is_sole_voter()
     }
 
-    /// The leader that serves requests, as far as this node knows. It names itself only once it
-    /// serves.
+    /// The leader that serves requests, as far as this node knows.
     pub fn serving_leader(&self) -> Option<ringlite_raft::NodeId> {
         self.context.serving_leader()
     }

@@ -2,7 +2,7 @@
 
 use ringlite_raft::{FormatLevel, LogIndex, Message, NodeId, Term};
 use ringlite_replica::request::{MemberRequest, Request, SessionId};
-use ringlite_replica::{FollowerReport, Impairment};
+use ringlite_replica::{Impairment, MemberReport};
 
 use super::Input;
 use super::test_node::{TestNode, receive};
@@ -29,7 +29,7 @@ fn leading(preferred: u64) -> TestNode {
 }
 
 /// The ticks until a transfer begins, while these voters respond and node 2 repeats its report.
-fn ticks_to_transfer(node: &mut TestNode, voters: &[u64], report: &FollowerReport) -> Option<u32> {
+fn ticks_to_transfer(node: &mut TestNode, voters: &[u64], report: &MemberReport) -> Option<u32> {
     (0..400).find(|_| {
         node.handle_inputs([receive(2, report.encode()), Input::Tick]);
         let has_heartbeat = |sent: &Message| matches!(sent, Message::Heartbeat { .. });
@@ -58,7 +58,7 @@ fn heartbeat(node: &TestNode, leader: u64, is_new: bool) -> Input {
 #[test]
 fn leadership_moves_only_to_a_voter_that_reaches_the_same_voters() {
     let mut node = leading(2);
-    let cut_off = FollowerReport {
+    let cut_off = MemberReport {
         impairment: None,
         unreached: vec![NodeId(3)],
     };
@@ -69,7 +69,7 @@ fn leadership_moves_only_to_a_voter_that_reaches_the_same_voters() {
 #[test]
 fn leadership_does_not_move_to_an_impaired_voter() {
     let mut node = leading(2);
-    let impaired = FollowerReport {
+    let impaired = MemberReport {
         impairment: Some(Impairment::MissingFile),
         unreached: Vec::new(),
     };
@@ -78,7 +78,7 @@ fn leadership_does_not_move_to_an_impaired_voter() {
         node.replica().impairments()[&NodeId(2)],
         Impairment::MissingFile
     );
-    assert!(ticks_to_transfer(&mut node, &[2, 3], &FollowerReport::default()).is_some());
+    assert!(ticks_to_transfer(&mut node, &[2, 3], &MemberReport::default()).is_some());
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_preferred_follower_reports_the_voters_that_do_not_respond() {
         }
         let mut sent = node.take_sent_to(2).into_iter().rev();
         let last = sent.find_map(|message| match message {
-            Message::Application { body, .. } => FollowerReport::decode(&body),
+            Message::Application { body, .. } => MemberReport::decode(&body),
             _ => None,
         });
         last.unwrap().unreached
@@ -115,7 +115,7 @@ fn a_preferred_follower_reports_the_voters_that_do_not_respond() {
 fn the_wait_doubles_after_each_leadership_that_has_not_lasted() {
     let mut node = leading(2);
     let waits = [(); 3].map(|()| {
-        let ticks = ticks_to_transfer(&mut node, &[2, 3], &FollowerReport::default());
+        let ticks = ticks_to_transfer(&mut node, &[2, 3], &MemberReport::default());
         node.handle_inputs([heartbeat(&node, 2, true)]);
         node.persist();
         // Node 2 then falls silent.

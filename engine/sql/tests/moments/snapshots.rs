@@ -14,7 +14,7 @@ use ringlite_replica::payload::{
 };
 use ringlite_replica::request::{RequestId, SessionId};
 use ringlite_replica::{
-    Config, DatabaseFile, DatabaseId, FollowerReport, Impairment, Input, SnapshotHead, SnapshotId,
+    Config, DatabaseFile, DatabaseId, Impairment, Input, MemberReport, SnapshotHead, SnapshotId,
     SnapshotOutcome,
 };
 
@@ -226,7 +226,7 @@ fn only_one_member_at_a_time_overwrites_its_files() {
     );
     wait(&mut node, 200);
     assert!(node.replica().may_overwrite(other));
-    let report = FollowerReport {
+    let report = MemberReport {
         impairment: Some(Impairment::WrongFile),
         unreached: Vec::new(),
     };

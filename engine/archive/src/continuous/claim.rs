@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
-use ringlite_raft::{FormatLevel, LogIndex, MemberRole};
+use ringlite_raft::{FormatLevel, LogIndex, MemberRole, Role};
 use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
 use ringlite_runtime::whole_file::WholeFile;
@@ -104,10 +104,13 @@ impl<'a> Claimant<'a> {
 
     fn try_claim(&mut self, attempted: Moment, is_stopping: bool) -> Result<bool> {
         let status = self.shard.replica_status()?;
+        let leadership = self.shard.handle.readers.leadership();
         let leads = match &status.leader {
             Some(leader) => leader.id == status.id,
             // The other nodes have stopped first, while this one was claiming the manifest.
             None if is_stopping && self.has_read_manifest => true,
+            // The leader cannot serve, so this node may have the only right files.
+            None if status.role != Role::Leader && leadership.has_elected_leader() => false,
             None => return Err(Error::Unavailable),
         };
         self.witness.observe(status.commit.0);

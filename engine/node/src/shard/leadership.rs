@@ -62,6 +62,11 @@ impl Leadership {
         self.term.load(Ordering::SeqCst)
     }
 
+    /// Whether this node knows an elected leader, which may not serve.
+    pub fn has_elected_leader(&self) -> bool {
+        self.term() != 0
+    }
+
     /// Must precede all messages of the iteration.
     pub(crate) fn set_term(&self, term: Option<Term>) {
         let term = term.map_or(0, |term| term.0);

@@ -52,7 +52,7 @@ impl Publisher {
         readers.write_ids().publish(position);
         let now = self.replica.with(|replica| {
             let (applied, serving) = replica.serves_at();
-            (applied, serving, replica.leader_id())
+            (applied, serving, replica.serving_leader())
         });
         let (applied, serving, _) = now;
         let before = self.published.replace(Some(now));

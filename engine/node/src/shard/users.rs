@@ -156,7 +156,6 @@ impl UsersDatabase {
     }
 
     async fn committed_at_leader(&self) -> Option<u64> {
-        // A leader that cannot serve still knows what is committed.
         let leader = self.replica.with(Replica::leader_id)?;
         let address = self.peers.address_of(leader)?.address;
         let transport = self.peers.transport().clone();
@@ -170,7 +169,9 @@ impl UsersDatabase {
         });
         let status = request.await.ok()?;
         let shard = status.shard(self.peers.place().number as usize)?;
-        (shard.role == RaftState::Leader).then_some(shard.commit_index)
+        // A leader's commit index is current once it serves, or has committed its no-op entry.
+        let is_current = shard.is_serving_leader() || shard.commit_index == shard.last_index;
+        (shard.role == RaftState::Leader && is_current).then_some(shard.commit_index)
     }
 
     /// Reads the users, and publishes them to all shards of the node.

@@ -69,7 +69,7 @@ impl Context {
     }
 
     /// The leader that serves requests, as far as this node knows. It names itself only once it
-    /// serves, and another node unless that reports that it cannot.
+    /// serves, and another node unless that node has reported an impairment.
     pub(crate) fn serving_leader(&self) -> Option<ringlite_raft::NodeId> {
         let leader = self.raft.leader()?;
         let is_current = |(term, _)| term == self.raft.status().term;

@@ -24,7 +24,7 @@ pub(crate) struct Context {
     pub(crate) applied: LogIndex,
     /// No applied or proposed entry after this index changes any data.
     pub(crate) last_write: LogIndex,
-    /// Whether this node is the leader and has applied its no-op entry.
+    /// Whether this node is the leader, has applied its no-op entry, and has the right files.
     pub(crate) serving: bool,
     /// The term whose leader has reported that it cannot serve, and the tick at which that expires.
     pub(crate) impaired_leader: Option<(Term, u64)>,

@@ -255,9 +255,10 @@ impl Sql {
         if let Some(database) = &removed {
             let path = self.directory.join(database.name());
             // The file of a later database may be the only copy, if the log has lost its creation.
-            match database_mark::belongs_to_another(&path, id.0.0) {
-                Ok(true) => self.vfs.close(database.name()),
-                _ => self.vfs.remove(database.name())?,
+            let is_of_another = database_mark::belongs_to_another(&path, id.0.0).unwrap_or(false);
+            match is_of_another || database.has_lost_its_file() && path.exists() {
+                true => self.vfs.close(database.name()),
+                false => self.vfs.remove(database.name())?,
             }
         }
         Ok(removed)

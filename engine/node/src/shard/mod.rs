@@ -292,7 +292,7 @@ impl Shard {
         self.push(Input::Flush);
         while !self.with_replica(Replica::is_flushed) {
             if Instant::now() >= deadline {
-                warn!("the database files lack commits that are still in the log");
+                warn!("the database files may lack commits that are still in the log");
                 return;
             }
             executor::sleep(TICK / 10).await;

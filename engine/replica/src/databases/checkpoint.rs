@@ -145,12 +145,13 @@ impl Databases {
         match self.checkpoints.stage {
             // A snapshot is about to replace the files.
             Stage::Idle if self.snapshots.is_installing() => Next::Wait,
-            Stage::Idle if self.checkpoints.is_unrecorded => self.record(context, inputs),
             Stage::Idle => match self.next_due(context) {
                 Some(database) => {
                     self.checkpoints.last = Some(database);
                     self.announce(context, inputs, database)
                 }
+                // Checkpoints go first, since each of them also saves a manifest.
+                None if self.checkpoints.is_unrecorded => self.record(context, inputs),
                 None if self.is_log_too_long(context, inputs) => self.record(context, inputs),
                 None => Next::Wait,
             },

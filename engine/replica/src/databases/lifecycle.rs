@@ -128,7 +128,7 @@ impl Databases {
     pub(crate) fn forget_database(&mut self, database: DatabaseId) -> Option<String> {
         let name = self.catalogue.remove(database)?;
         self.staged.forget(database);
-        // While the manifest lists it, a restart takes any file of that name for its file.
+        // While the manifest lists the database, a restart deletes any file of its name.
         self.checkpoints.is_unrecorded = true;
         Some(name)
     }

@@ -41,6 +41,10 @@ fn a_file_that_was_copied_in_is_set_aside_when_its_name_is_needed() {
     assert_rows(&nodes, 100);
     assert_eq!(std::fs::read(kept("2")).unwrap(), b"pages");
     assert_eq!(std::fs::read(kept("2-wal")).unwrap(), b"commits");
+
+    std::fs::rename(kept("2"), path_of(&nodes, 0, "app")).unwrap();
+    session(&nodes, "other").drop_database("app").unwrap();
+    assert_eq!(std::fs::read(path_of(&nodes, 0, "app")).unwrap(), b"pages");
 }
 
 /// The log still has the entry that has created or restored the database.

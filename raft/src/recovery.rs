@@ -208,6 +208,7 @@ pub fn recover(
         Err(Stop::Rejected(error)) => return Err(error),
         Err(Stop::Corrupt(end, evidence)) => {
             let (last, configuration) = end_of(&scans);
+            let proven = mark.proven_index(log.found.epoch);
             log.found.fault = Some(Fault {
                 segment: end.segment,
                 offset: end.offset,
@@ -215,7 +216,8 @@ pub fn recover(
                 evidence,
                 end: last.max(base),
                 configuration,
-                proven: mark.proven_index(log.found.epoch),
+                proven,
+                lacks_end: last.index < proven.max(base.index),
                 newest_is_missing: mark.epoch > log.found.epoch,
                 invalidated_from_is_unknown: mark.epoch.max(log.found.epoch) > end.epoch,
             });

@@ -301,6 +301,10 @@ const MISTAKES: &[Mistake] = &[
                 "DebtorStands",
                 "a node that has lost a part of its log stands for election",
             ),
+            (
+                "LostEndGuessed",
+                "a node assumes that its deleted log ended at the durable mark",
+            ),
             ("DebtorVotes", "a node votes by what is left of its log"),
             // Hardly any seed finds it, but `raft/tests/scenarios/corruption.rs` does.
             (

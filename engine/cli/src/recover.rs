@@ -154,7 +154,9 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         lines.push(format!("Its log is corrupt: {fault}."));
     }
     lines.push(format!("Its log is kept up to {}.", forced.last()));
-    if let Some(owed) = forced.owed() {
+    if forced.lacks_end() {
+        lines.push("LOST: everything after that. The former end of the log is unknown.".to_owned());
+    } else if let Some(owed) = forced.owed() {
         lines.push(format!(
             "LOST: everything after that. It may have acknowledged entries up to {owed}."
         ));
@@ -168,6 +170,12 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         ));
     }
     lines.extend(forced.missing_databases().map(explain_missing));
+    for name in forced.unlisted_files() {
+        lines.push(format!(
+            "The file {name:?} belongs to no database in the manifest, and is moved to the copies. \
+             If its data is missing afterwards, load it from there with `ringlite restore`."
+        ));
+    }
     if forced.votes_lost() {
         lines.push("Its hard state is corrupt or outdated: its vote is unknown.".to_owned());
     }

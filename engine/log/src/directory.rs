@@ -257,6 +257,7 @@ impl DataDirectory {
             cluster: formed.cluster.unwrap_or(0),
             incarnation: formed.incarnation,
             debt: None,
+            voter_count: 0,
             version: RecordVersion::V2,
         };
         let mut bytes = vec![0; 2 * COPY_BYTES];

@@ -27,7 +27,7 @@ impl Recovered {
         Ok(())
     }
 
-    /// Those with a name that the manifest still lists.
+    /// The foreign files whose name the manifest still lists.
     fn foreign_listed(&self) -> Result<Vec<String>, StorageError> {
         let directory = self.directory.databases();
         let mut unknown = Vec::from_iter(&self.manifest.databases);
@@ -52,18 +52,14 @@ impl Recovered {
         Ok(names)
     }
 
-    /// Those with another name that the log uses. Before a manifest lists a database, its file has
-    /// data only if it was restored.
+    /// The foreign files whose name only the log uses. Before a manifest lists a database, its file
+    /// has data only if it was restored.
     fn foreign_unlisted(&self) -> Result<Vec<String>, StorageError> {
-        let directory = self.directory.databases();
-        let listed = BTreeSet::from_iter(self.manifest.databases.iter().map(|it| &it.name));
-        let files = directory.read_dir().into_iter().flatten().flatten();
-        let mut names = Vec::from_iter(files.filter_map(|it| it.file_name().into_string().ok()));
-        names.retain(|it| !listed.contains(it) && !is_companion(it) && holds_data(&directory, it));
+        let mut names = self.unlisted_files();
         if names.is_empty() {
             return Ok(names);
         }
-        // For each name that the log uses: its last entry, if that is a restore.
+        // For each name: the index of its last restore, or `None` if a create came later.
         let (mut restores, mut dropped) = (BTreeMap::new(), BTreeSet::new());
         self.for_each_act(self.end().index, |index, act| match act {
             DatabaseAct::Create { name, .. } => _ = restores.insert(name, None),
@@ -74,6 +70,17 @@ impl Recovered {
         let is_foreign = |restore: &Option<_>| restore.is_none_or(|it| dropped.contains(&it));
         names.retain(|name| restores.get(name).is_some_and(is_foreign));
         Ok(names)
+    }
+
+    /// The files with data that belong to no database in the manifest.
+    pub(super) fn unlisted_files(&self) -> Vec<String> {
+        let directory = self.directory.databases();
+        let listed = BTreeSet::from_iter(self.manifest.databases.iter().map(|it| &it.name));
+        let files = directory.read_dir().into_iter().flatten().flatten();
+        let mut names = Vec::from_iter(files.filter_map(|it| it.file_name().into_string().ok()));
+        names.retain(|it| !listed.contains(it) && !is_companion(it) && holds_data(&directory, it));
+        names.sort();
+        names
     }
 }
 

@@ -258,6 +258,18 @@ impl ForcedRecovery {
         owed.filter(|owed| *owed > self.recovered.end())
     }
 
+    /// Whether the log may have ended anywhere after the last entry of which a trace is left.
+    pub fn lacks_end(&self) -> bool {
+        // An earlier start has stored such a debt as the first index of the next term.
+        self.fault().is_some_and(|fault| fault.lacks_end())
+            || self.owed().is_some_and(|it| it.index == LogIndex(1))
+    }
+
+    /// The files with data that belong to no database in the manifest. They are moved.
+    pub fn unlisted_files(&self) -> Vec<String> {
+        self.recovered.unlisted_files()
+    }
+
     /// Whether the hard state was corrupt, or older than the log. The node's vote is then unknown,
     /// but no longer matters.
     pub fn votes_lost(&self) -> bool {
@@ -323,12 +335,33 @@ impl ForcedRecovery {
         };
         let (root, mut identity) = (first.directory.data().to_owned(), first.identity.clone());
         let kept = Self::keep_copies_of_all(&shards)?;
-        let former = first.other_members();
-        if !former.is_empty() {
-            Hint::FormerMembers.save(&root, &former)?;
+        identity.is_half_forced = true;
+        let begun = first
+            .save_hints(&shards)
+            .and_then(|()| identity.save(&root));
+        begun.inspect_err(|_| remove_copies(&kept))?;
+        Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
+        for (number, shard) in shards.into_iter().enumerate() {
+            let place = shard.place();
+            let outcome = shard.apply_alone(kept[number].clone());
+            // The later shards are unchanged.
+            done(
+                place,
+                &outcome.inspect_err(|_| remove_copies(&kept[number + 1..]))?,
+            );
         }
-        let mut dropped: BTreeSet<(u32, u64)> = Hint::DroppedDatabases.load(&root);
-        for shard in &shards {
+        seceded(&root, identity)?.save(&root)
+    }
+
+    /// Records the members and databases that the recovery removes.
+    fn save_hints(&self, shards: &[Self]) -> Result<(), StorageError> {
+        let root = self.directory.data();
+        let former = self.other_members();
+        if !former.is_empty() {
+            Hint::FormerMembers.save(root, &former)?;
+        }
+        let mut dropped: BTreeSet<(u32, u64)> = Hint::DroppedDatabases.load(root);
+        for shard in shards {
             dropped.extend(
                 shard
                     .missing
@@ -337,20 +370,18 @@ impl ForcedRecovery {
             );
         }
         if !dropped.is_empty() {
-            Hint::DroppedDatabases.save(&root, &dropped)?;
+            Hint::DroppedDatabases.save(root, &dropped)?;
         }
-        identity.is_half_forced = true;
-        identity.save(&root)?;
-        Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
-        for (shard, kept) in shards.into_iter().zip(kept) {
-            if shard.recovered.log().records.is_empty() {
-                directory::create_private(&shard.directory.log())?;
-            }
-            shard.keep_unlisted_files(&kept)?;
-            let configuration = shard.sole_member();
-            done(shard.place(), &shard.apply(&configuration, kept)?);
+        Ok(())
+    }
+
+    fn apply_alone(self, kept: PathBuf) -> Result<Outcome, StorageError> {
+        if self.recovered.log().records.is_empty() {
+            directory::create_private(&self.directory.log())?;
         }
-        seceded(&root, identity)?.save(&root)
+        self.keep_unlisted_files(&kept)?;
+        let configuration = self.sole_member();
+        self.apply(&configuration, kept)
     }
 
     /// Recovers a directory with one shard to a managed cluster of `members`, in a term later than
@@ -529,8 +560,7 @@ impl ForcedRecovery {
         }
     }
 
-    /// Copies the files of each shard to a separate directory. After a failure all copies are
-    /// removed, because the disk may be full.
+    /// Copies the files of each shard to a separate directory.
     fn keep_copies_of_all(shards: &[Self]) -> Result<Vec<PathBuf>, StorageError> {
         let mut all_kept = Vec::new();
         let copied = shards.iter().try_for_each(|shard| {
@@ -538,13 +568,8 @@ impl ForcedRecovery {
             all_kept.push(kept.clone());
             shard.keep_copies(&kept)
         });
-        if copied.is_err() {
-            for kept in &all_kept {
-                // A leftover copy does no harm.
-                let _ = std::fs::remove_dir_all(kept);
-            }
-        }
-        copied.map(|()| all_kept)
+        copied.inspect_err(|_| remove_copies(&all_kept))?;
+        Ok(all_kept)
     }
 
     fn create_directory_for_copies(&self) -> Result<PathBuf, StorageError> {
@@ -610,6 +635,14 @@ impl ForcedRecovery {
             synced.map_err(|source| failed(kept, source))?;
         }
         Ok(())
+    }
+}
+
+/// Removes the copies of shards that a failed attempt has not changed. The disk may be full.
+fn remove_copies(all_kept: &[PathBuf]) {
+    for kept in all_kept {
+        // A leftover copy does no harm.
+        let _ = std::fs::remove_dir_all(kept);
     }
 }
 

@@ -22,8 +22,8 @@ pub(super) const MAGIC: [u8; 8] = *b"RNGLHARD";
 pub(super) const VERSION: u32 = RecordVersion::V3 as u32;
 
 const AT_VERSION: usize = 8;
-const AT_ZERO: usize = AT_VERSION + 4;
-const AT_SEQUENCE: usize = AT_ZERO + 4;
+const AT_VOTER_COUNT: usize = AT_VERSION + 4;
+const AT_SEQUENCE: usize = AT_VOTER_COUNT + 4;
 const AT_TERM: usize = AT_SEQUENCE + 8;
 const AT_VOTE: usize = AT_TERM + 8;
 const AT_LOG_EPOCH: usize = AT_VOTE + 8;
@@ -54,6 +54,8 @@ pub struct HardStateRecord {
     pub incarnation: u64,
     /// The last entry that the node may have acknowledged and lost, until the log is repaired.
     pub debt: Option<EntryId>,
+    /// The number of voters according to the log, in case that is lost; 0 if it is unknown.
+    pub voter_count: u32,
     /// The record version of new segments, and the version of the hard state. It never decreases.
     pub version: RecordVersion,
 }
@@ -64,6 +66,7 @@ impl HardStateRecord {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &MAGIC);
         put(AT_VERSION, &(self.version as u32).to_le_bytes());
+        put(AT_VOTER_COUNT, &self.voter_count.to_le_bytes());
         put(AT_SEQUENCE, &self.sequence.to_le_bytes());
         put(AT_TERM, &self.term.0.to_le_bytes());
         put(AT_VOTE, &self.vote.map_or(0, |id| id.0).to_le_bytes());
@@ -109,6 +112,7 @@ impl HardStateRecord {
             cluster: u128::from_le_bytes(record[AT_CLUSTER..AT_CLUSTER + 16].try_into().ok()?),
             incarnation: u64_at(AT_INCARNATION)?,
             debt: (debt.index > LogIndex(0)).then_some(debt),
+            voter_count: u32_at(AT_VOTER_COUNT)?,
             version,
         })
     }
@@ -197,6 +201,7 @@ mod tests {
                 term: Term(6),
                 index: LogIndex(100),
             }),
+            voter_count: 0,
             version: RecordVersion::V2,
         }
     }
@@ -223,6 +228,7 @@ mod tests {
         }
         let without = HardStateRecord {
             debt: None,
+            voter_count: 3,
             ..record(5)
         };
         for record in [record(5), without, version_3] {

@@ -173,7 +173,7 @@ pub struct InspectedLog {
     /// Corruption of records that were durable. A single node does not start with it. A cluster
     /// member truncates its log there, and is repaired from the leader.
     pub fault: Option<String>,
-    /// The debt that the corruption would cause.
+    /// The last entry that the corrupt log is known to have had, or an upper bound of it.
     pub debt: Option<Entry>,
 }
 

@@ -1,4 +1,5 @@
-//! Tracks whether the format level of the log allows compressed records.
+//! Tracks what the hard state records about the configurations in the log: whether their format
+//! level allows compressed records, and the number of voters.
 
 use ringlite_raft::{Configuration, Entry, EntryKind, FormatLevel, LogIndex};
 
@@ -9,6 +10,10 @@ pub struct LevelTracker {
     /// The first configuration with that level; 0 if it precedes the log.
     raised_at: Option<LogIndex>,
     commit: LogIndex,
+    /// The index of the newest configuration, and its number of voters.
+    voters: (LogIndex, u32),
+    /// The number of voters before that. Only the newest configuration can be truncated.
+    former_voter_count: u32,
 }
 
 impl LevelTracker {
@@ -16,24 +21,36 @@ impl LevelTracker {
     pub fn new(base: &Configuration) -> Self {
         Self {
             raised_at: allows_compression(base).then_some(LogIndex::ZERO),
-            commit: LogIndex::ZERO,
+            voters: (LogIndex::ZERO, base.voter_count() as u32),
+            ..Self::default()
         }
     }
 
     /// Records an appended entry, and the commit index at that time.
     pub fn append(&mut self, entry: &Entry, commit: LogIndex) {
         self.commit = self.commit.max(commit);
-        if self.raised_at.is_none()
-            && entry.kind == EntryKind::Configuration
-            && Configuration::decode(entry.payload.clone()).is_ok_and(|it| allows_compression(&it))
+        if entry.kind == EntryKind::Configuration
+            && let Ok(configuration) = Configuration::decode(entry.payload.clone())
         {
-            self.raised_at = Some(entry.index);
+            if self.raised_at.is_none() && allows_compression(&configuration) {
+                self.raised_at = Some(entry.index);
+            }
+            self.former_voter_count = self.voters.1;
+            self.voters = (entry.index, configuration.voter_count() as u32);
         }
     }
 
     /// Records that the entries from this index on are removed.
     pub fn truncate(&mut self, from: LogIndex) {
         self.raised_at = self.raised_at.filter(|index| *index < from);
+        if self.voters.0 >= from {
+            self.voters = (LogIndex::ZERO, self.former_voter_count);
+        }
+    }
+
+    /// The number of voters in the newest configuration.
+    pub fn voter_count(&self) -> u32 {
+        self.voters.1
     }
 
     /// Whether a log that is durable up to this index may have compressed records.

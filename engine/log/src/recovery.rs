@@ -199,9 +199,12 @@ impl Recovered {
     /// Durably records as debt the entries that the node may have acknowledged and lost. This must
     /// precede any write to the log.
     pub(super) fn record_debt(&mut self) -> Result<(), StorageError> {
-        if let Some(debt) = self.new_debt()
+        if let Some(debt) = self.new_debt()?
             && !mutation!(DebtForgotten)
         {
+            if debt.term > self.hard_state.term {
+                (self.hard_state.term, self.hard_state.vote) = (debt.term, None);
+            }
             self.hard_state.sequence += 1;
             self.hard_state.debt = Some(debt);
             hard_state::save(&self.directory.path(), &self.hard_state)?;
@@ -211,7 +214,7 @@ impl Recovered {
 
     /// The last entry that the node may have acknowledged beyond the end of its log, unless the
     /// hard state already covers it.
-    fn new_debt(&self) -> Option<EntryId> {
+    fn new_debt(&self) -> Result<Option<EntryId>, StorageError> {
         let fault = self.log.fault.map(|fault| {
             warn!(
                 "the log in {} is corrupt: {fault}; it is kept up to {} and will be repaired from \
@@ -240,11 +243,33 @@ impl Recovered {
                 index: target,
             }
         });
-        let debt = fault.max(short)?;
+        let lacks_end = short.is_some() || self.log.fault.is_some_and(|it| it.lacks_end());
+        // Of two voters, the other has every committed entry, and needs this node's vote.
+        if lacks_end && self.voter_count()? != 2 && !mutation!(LostEndGuessed) {
+            warn!(
+                "the former end of the log is unknown, so this node does not vote until the other \
+                 voters have elected a leader without it: start any that are down"
+            );
+            let (term, index) = (self.hard_state.term.next(), LogIndex(1));
+            // Such a debt is cleared before the node acknowledges any entry beyond it.
+            let is_owed = owed.is_some_and(|it| it.index == index);
+            return Ok((!is_owed).then_some(EntryId { term, index }));
+        }
+        let Some(debt) = fault.max(short) else {
+            return Ok(None);
+        };
         // The durable mark, which is the evidence of a lost epoch, may have fallen below the debt.
         let index = owed.map_or(debt.index, |owed| owed.index.max(debt.index));
         let debt = EntryId { index, ..debt };
-        (Some(debt) > owed).then_some(debt)
+        Ok((Some(debt) > owed).then_some(debt))
+    }
+
+    /// The number of voters before any part of the log was lost.
+    fn voter_count(&self) -> Result<usize, StorageError> {
+        Ok(match self.hard_state.voter_count {
+            0 => self.configuration()?.voter_count(),
+            count => count as usize,
+        })
     }
 
     /// The last entry of the log.

@@ -442,6 +442,12 @@ impl Task {
                 self.write_some(&mut records, commit).await?;
             }
         }
+        // If the log is lost, the hard state must show that this epoch existed, and its voters.
+        let needed = (self.durable_epoch, self.level.voter_count());
+        if (self.hard_state.log_epoch, self.hard_state.voter_count) != needed {
+            self.hard_state.voter_count = needed.1;
+            self.save_mark().await?;
+        }
         self.raise_version().await?;
         Ok(Some(io))
     }
@@ -533,7 +539,7 @@ impl Task {
     async fn clear_repaid_debt(&mut self) -> Result<(), StorageError> {
         match self.hard_state.debt {
             Some(debt) if debt <= self.last => {
-                info!("the log is repaired up to {debt}");
+                info!("the log is repaired up to {}", self.last);
                 self.hard_state.debt = None;
                 self.save_hard_state().await
             }

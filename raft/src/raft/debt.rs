@@ -6,6 +6,10 @@
 //! bound of it. While its log ends below the debt, the node does not campaign, and does not vote
 //! for a candidate whose log ends below the debt.
 //!
+//! If the end of the log is gone without a trace, only the node's term bounds it. The node then
+//! moves to the next term, and its debt is the first entry that this term could have. That deposes
+//! a leader of the old term. The others elect one without this node, whose no-op clears the debt.
+//!
 //! No acknowledged entry can be lost, as long as only a minority of the logs is corrupt:
 //!
 //! 1. The node grants no vote that it would have rejected with its intact log, because it compares

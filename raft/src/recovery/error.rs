@@ -102,6 +102,8 @@ pub struct Fault {
     pub(super) configuration: LogIndex,
     /// The highest index that the durable mark proves durable.
     pub(super) proven: LogIndex,
+    /// No header is left of an entry that is known to have been durable, nor of any later one.
+    pub(super) lacks_end: bool,
     /// The newest epoch is missing entirely, so its terms are unknown.
     pub(super) newest_is_missing: bool,
     /// There was an epoch after the corrupt one. A missing epoch between the two may have
@@ -110,8 +112,15 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// Whether the newest records are gone without a trace. The log may then have ended anywhere
+    /// after the durable mark, so [`Fault::debt`] is only a lower bound.
+    pub fn lacks_end(&self) -> bool {
+        self.lacks_end || self.newest_is_missing
+    }
+
     /// The last entry that this node may have acknowledged before the corruption, or an upper bound
-    /// of it. `term` is the term of its hard state, which no entry exceeds.
+    /// of it, unless the log [lacks its end](Fault::lacks_end). `term` is the term of its hard
+    /// state, which no entry exceeds.
     pub fn debt(&self, term: Term) -> EntryId {
         let bound = EntryId {
             term,

@@ -148,6 +148,9 @@ impl Cluster {
                 node.disk.rot_both_copies(random);
                 self.faults.atlas.damaged(at);
                 self.tally.count(Kind::BothCopiesRot);
+            } else if may_damage && random.per_mille(300) && node.disk.delete_log() {
+                self.faults.atlas.damaged(at);
+                self.tally.count(Kind::LogDeleted);
             } else if may_damage && random.per_mille(600) {
                 self.rot_log(at);
             } else {

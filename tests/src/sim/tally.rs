@@ -59,6 +59,7 @@ kinds! {
     BitRot "flipped bits in one of two copies",
     BothCopiesRot "flipped bits in both copies",
     LogRot "flipped bits in logs",
+    LogDeleted "deleted logs",
     FileRot "flipped bits in files of databases",
     FileDeleted "database files deleted",
     FileTruncated "database files truncated",

@@ -295,15 +295,29 @@ fn a_target_does_not_raise_a_debt_that_covers_it() {
 fn a_target_beyond_the_end_of_the_log_becomes_debt() {
     let data = twenty(0);
     save_target(data.path(), 25);
+    // The log may have ended anywhere in term 3.
     let owed = EntryId {
-        term: Term(3),
-        index: LogIndex(25),
+        term: Term(4),
+        index: LogIndex(1),
     };
     assert_eq!(open(data.path(), false).unwrap().last(), LogIndex(20));
     assert_eq!(debt_on_disk(data.path()), Some(owed));
     flip(data.path(), 1, 4 * 4096 + 150);
     open(data.path(), false).unwrap();
     assert_eq!(debt_on_disk(data.path()), Some(owed));
+}
+
+#[test]
+fn a_lost_log_moves_the_node_to_the_next_term_only_once() {
+    let data = twenty(0);
+    for file in data.path().join("shard-0/log").read_dir().unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    for _ in 0..2 {
+        let state = open(data.path(), false).unwrap().hard_state;
+        assert_eq!((state.term, state.vote), (Term(4), None));
+        assert_eq!(state.debt.map(|it| (it.term.0, it.index.0)), Some((4, 1)));
+    }
 }
 
 /// The base's changes are in the database files, and the manifest has its index and term.

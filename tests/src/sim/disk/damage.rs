@@ -66,6 +66,22 @@ impl Disk {
         true
     }
 
+    /// An operator deletes all segments of a member of three or more voters. Returns whether that
+    /// has happened.
+    pub(crate) fn delete_log(&self) -> bool {
+        let file = std::fs::read(self.directory.hard_state()).expect("a file");
+        let (one, other) = file.split_at(file.len() / 2);
+        let saved = self.log.saved;
+        let is_detectable = one == other && saved.durable_mark > LogIndex::ZERO;
+        if !is_detectable || saved.voter_count < 3 || self.switch.is_some() {
+            return false;
+        }
+        for file in std::fs::read_dir(self.directory.log()).expect("a directory") {
+            std::fs::remove_file(file.expect("a file").path()).expect("a removal");
+        }
+        true
+    }
+
     /// A bit flips in one of the two copies of the hard state, or of the manifest, if both are
     /// good.
     pub(crate) fn rot_copy(&self, random: &mut Random) -> bool {

@@ -73,7 +73,7 @@ pub(super) struct LogWriter {
     then: Option<Then>,
     hard_state: HardStateRecord,
     /// The hard state that is on the medium, in both copies or on its way into the second.
-    saved: HardStateRecord,
+    pub(super) saved: HardStateRecord,
     /// The copy of the hard state that is written next.
     older_copy: u64,
     /// The ticks until the other copy gets the mark; 0 if that is not pending.
@@ -253,6 +253,9 @@ impl LogWriter {
                     }));
                 }
                 Some(Begun::Append { io, entries, .. }) if entries.is_empty() => {
+                    let needed = (self.durable_epoch, self.level.voter_count());
+                    let saved = (self.hard_state.log_epoch, self.hard_state.voter_count);
+                    self.hard_state.voter_count = needed.1;
                     if self.hard_state.debt.is_some_and(|debt| debt <= self.end) {
                         // The log says by itself what the debt says.
                         self.hard_state.debt = None;
@@ -262,6 +265,8 @@ impl LogWriter {
                     {
                         self.hard_state.version = RecordVersion::V3;
                         self.begin_save(Some(io), 2);
+                    } else if saved != needed {
+                        self.begin_save(Some(io), 1);
                     } else {
                         *done = Some(io);
                     }

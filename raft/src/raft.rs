@@ -55,6 +55,8 @@ pub struct Raft {
     /// The last entry that may have been acknowledged before log corruption; see [`debt`]. Cleared
     /// once the durable log ends at or above it.
     debt: Option<EntryId>,
+    /// A leader whose log conflicts with this node's committed entries.
+    contradicted_by: Option<NodeId>,
     io: Io,
     timers: Timers,
     /// The nodes that granted this candidate's vote or pre-vote. Its own vote is included from the
@@ -137,6 +139,7 @@ impl Raft {
             role: Role::Follower,
             leader: None,
             debt,
+            contradicted_by: None,
             io: Io::new(log.last()),
             timers: Timers::default(),
             votes: BTreeSet::new(),

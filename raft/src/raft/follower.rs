@@ -88,8 +88,17 @@ impl Raft {
                 };
                 self.send_after_hard_state(from, Message::AppendReply { term, result });
             }
-            Offer::ContradictsCommitted => self.dropped += 1,
+            Offer::ContradictsCommitted => {
+                self.dropped += 1;
+                self.contradicted_by = Some(from);
+            }
         }
+    }
+
+    /// A leader whose log conflicts with entries that this node knows to be committed. That is
+    /// impossible unless a voter has forgotten what it had acknowledged.
+    pub fn contradicted_by(&self) -> Option<NodeId> {
+        self.contradicted_by
     }
 
     /// Records the index up to which, according to the leader, all voters and standbys have a

@@ -1,5 +1,6 @@
 //! Database files that an operator has deleted, or has replaced by an older copy or another one.
 
+mod lost_log;
 mod snapshots;
 mod table;
 mod unlisted;
@@ -178,6 +179,16 @@ fn a_sole_voter_fetches_its_file_from_a_standby() {
     nodes.restart(0);
     add_rows(&nodes, "app");
     assert_rows(&nodes, 300);
+    // The standby has known this leader in the same term, while it did not serve.
+    wait_until("a forwarded request", || {
+        match status_of(
+            &nodes.nodes[1].address,
+            "/db/query?database=app&q=SELECT+1&level=strong",
+        ) {
+            200 => Ok(()),
+            other => Err(other.to_string()),
+        }
+    });
 }
 
 #[test]

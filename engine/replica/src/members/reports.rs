@@ -1,9 +1,10 @@
 //! What members report beyond Raft's messages. A follower reports to its leader why it could not
 //! take over, and which voters it cannot reach. A leader reports to all why it cannot serve.
 //!
-//! A member repeats its report while it has something to say, and the receiver forgets a report
+//! A member repeats its report while the report is not empty, and the receiver forgets a report
 //! that is not repeated. So a lost message, or a member of an older version, needs no special case.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ringlite_raft::{EntryId, FormatLevel, MEMBERS_MAX, Message, NodeId, Term};
@@ -17,6 +18,10 @@ const REPORT_KIND: u8 = 4;
 const INTERVAL_TICKS_MAX: u32 = 50;
 /// A report expires after this many election timeouts.
 const LIFETIME_TIMEOUTS: u64 = 2;
+/// The interval between the probes of a voter that does not outrank its leader.
+const PROBE_TICKS: u64 = 100;
+/// A link counts as broken after this time, in which a voter that has returned is reached again.
+const BROKEN_LINK_TICKS: u64 = 400;
 
 /// Why a member that is running could not acknowledge entries, or could not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +38,12 @@ pub enum Impairment {
     NeedsSnapshot = 5,
     /// The file of a database differs from the log, or its repair has not ended.
     WrongFile = 6,
+    /// It does not reach a voter that the leader reaches. Only the leader knows this.
+    BrokenLink = 7,
 }
 
 impl Impairment {
+    /// The impairments that a report may contain.
     const ALL: [Self; 6] = [
         Self::FullDisk,
         Self::HangingDisk,
@@ -54,6 +62,7 @@ impl Impairment {
             Self::MissingFile => "missing_file",
             Self::NeedsSnapshot => "needs_snapshot",
             Self::WrongFile => "wrong_file",
+            Self::BrokenLink => "broken_link",
         }
     }
 }
@@ -63,7 +72,7 @@ impl Impairment {
 pub struct MemberReport {
     /// Its own impairment, if it has one.
     pub impairment: Option<Impairment>,
-    /// The voters that do not respond to it. It checks that only if it outranks the leader.
+    /// The voters that do not respond to it, if it is a voter.
     pub unreached: Vec<NodeId>,
 }
 
@@ -96,7 +105,10 @@ pub(crate) struct Reports {
     received: BTreeMap<NodeId, (MemberReport, u64)>,
     /// The tick until which each voter counts as reached.
     reached_until: BTreeMap<NodeId, u64>,
+    /// Since when each member has not reached a voter that this leader reaches.
+    cut_off_since: BTreeMap<NodeId, u64>,
     next_at: u64,
+    next_probe_at: u64,
     /// Whether a receiver may still hold a report that is not empty.
     has_reported: bool,
 }
@@ -114,7 +126,7 @@ impl Reports {
 
     /// Records a response to a probe, or to any other pre-vote.
     pub(crate) fn probe_answered(&mut self, context: &Context, from: NodeId) {
-        let until = context.now + context.election_ticks();
+        let until = self.next_probe_at.max(context.now) + context.election_ticks();
         self.reached_until.insert(from, until);
     }
 
@@ -134,14 +146,16 @@ impl Reports {
         }
         self.received.retain(|_, (_, until)| *until > now);
         self.reached_until.retain(|_, until| *until > now);
+        let cut_off = (self.received.keys()).filter(|it| self.would_cut_off_voter(context, **it));
+        let since = |id: &NodeId| (*id, *self.cut_off_since.get(id).unwrap_or(&now));
+        self.cut_off_since = cut_off.map(since).collect();
         context.impaired_leader.take_if(|(_, until)| *until <= now);
         let is_due = now >= self.next_at && context.format_level() >= FormatLevel::UNATTENDED;
         let Some(leader) = context.raft.leader().filter(|_| is_due) else {
             return;
         };
         self.next_at = now + u64::from(context.config.raft.heartbeat_ticks.min(INTERVAL_TICKS_MAX));
-        let mut unreached = probe_voters(context, leader);
-        unreached.retain(|voter| !self.reached_until.contains_key(voter));
+        let unreached = self.probe_voters(context, leader);
         let report = MemberReport {
             impairment: (!context.serving).then(|| own(context)).flatten(),
             unreached,
@@ -174,29 +188,46 @@ impl Reports {
         let report = self.received.get(&member);
         report.is_some_and(|(report, _)| report.unreached.iter().any(is_reached))
     }
-}
 
-/// If this node may get the leadership for its priority, probes the other voters and returns them.
-///
-/// The probe is a pre-vote for term 0. Every version rejects that, so it changes nothing, and the
-/// response shows that messages pass in both directions.
-fn probe_voters(context: &mut Context, leader: NodeId) -> Vec<NodeId> {
-    let (own, configuration) = (context.raft.id(), context.raft.configuration());
-    if !configuration.is_voter(own)
-        || context.leader_priority_of(own) <= context.leader_priority_of(leader)
-    {
-        return Vec::new();
+    /// On a leader: one end of each broken link between two other voters.
+    pub(crate) fn cut_off_voters(&self, context: &Context) -> Vec<NodeId> {
+        let is_lasting = |since: &u64| context.serving && context.now >= since + BROKEN_LINK_TICKS;
+        let mut reports = Vec::from_iter(&self.received);
+        reports.retain(|(id, _)| self.cut_off_since.get(id).is_some_and(is_lasting));
+        reports.sort_by_key(|(_, (report, _))| Reverse(report.unreached.len()));
+        let mut ends = Vec::new();
+        let works = |id: &NodeId| !context.is_silent(*id) && self.impairment_of(*id).is_none();
+        for (id, (report, _)) in reports {
+            if (report.unreached.iter()).any(|it| !ends.contains(it) && works(it)) {
+                ends.push(*id);
+            }
+        }
+        ends
     }
-    let others = Vec::from_iter(
-        configuration
-            .voters()
-            .filter(|id| ![own, leader].contains(id)),
-    );
-    for voter in &others {
-        let (term, last) = (Term(0), EntryId::default());
-        send(context, *voter, Message::PreVote { term, last });
+
+    /// On a voter that follows: probes the other followers, and returns those that do not respond.
+    ///
+    /// The probe is a pre-vote for term 0. Every version rejects that, so it changes nothing, and
+    /// the response shows that messages pass in both directions.
+    fn probe_voters(&mut self, context: &mut Context, leader: NodeId) -> Vec<NodeId> {
+        let (own, configuration) = (context.raft.id(), context.raft.configuration());
+        if own == leader || !configuration.is_voter(own) {
+            return Vec::new();
+        }
+        let mut others = Vec::from_iter(configuration.voters());
+        others.retain(|id| ![own, leader].contains(id));
+        // A voter that may get the leadership for its priority needs a recent result.
+        let outranks = context.leader_priority_of(own) > context.leader_priority_of(leader);
+        if outranks || context.now >= self.next_probe_at {
+            self.next_probe_at = context.now + if outranks { 0 } else { PROBE_TICKS };
+            for voter in &others {
+                let (term, last) = (Term(0), EntryId::default());
+                send(context, *voter, Message::PreVote { term, last });
+            }
+        }
+        others.retain(|voter| !self.reached_until.contains_key(voter));
+        others
     }
-    others
 }
 
 fn send(context: &mut Context, to: NodeId, message: Message) {

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use ringlite_raft::{EntryId, LogIndex, NodeId};
 
 use super::Replica;
-use crate::DiskSpace;
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::members::succession::{self, Decision, Situation};
 use crate::members::{Impairment, preferred_standby};
+use crate::{DiskSpace, Effect};
 
 impl Replica {
     /// The impaired members, as far as this node knows them. Only a leader knows about others.
     pub fn impairments(&self) -> BTreeMap<NodeId, Impairment> {
         let own = own_impairment(&self.context, &self.databases.catalogue);
+        let cut_off = self.members.reports.cut_off_voters(&self.context);
         let others = self.context.raft.peers().filter_map(|peer| {
             let is_behind = self.databases.snapshots.is_needed_by(peer.id);
-            let reported = self.members.reports.impairment_of(peer.id);
-            Some((
-                peer.id,
-                reported.or(is_behind.then_some(Impairment::NeedsSnapshot))?,
-            ))
+            let impairment = (self.members.reports.impairment_of(peer.id))
+                .or(is_behind.then_some(Impairment::NeedsSnapshot))
+                .or(cut_off.contains(&peer.id).then_some(Impairment::BrokenLink));
+            Some((peer.id, impairment?))
         });
         others
             .chain(own.map(|it| (self.context.raft.id(), it)))
@@ -58,7 +58,19 @@ impl Replica {
 
     /// On each tick.
     pub(super) fn check_health(&mut self) {
-        let has_leader = self.context.serving_leader().is_some();
+        if let Some(NodeId(leader)) = self.context.raft.contradicted_by() {
+            let reason = format!(
+                "this node has committed entries that its leader, node {leader}, lacks, so a \
+                 member has run on an older copy of its files. If that is node {leader}, and a \
+                 majority has the right files, stop it, and start this node again. Otherwise save \
+                 this node's data: run `ringlite recover` on its directory, and start it at \
+                 another address"
+            );
+            self.context.effects.push_back(Effect::Halt { reason });
+        }
+        // Another leader has a quorum, even if it reports that it cannot serve.
+        let raft = &self.context.raft;
+        let has_leader = self.context.serving || raft.leader().is_some_and(|it| it != raft.id());
         self.members.leader_presence.tick(has_leader);
         let own = |context: &Context| own_impairment(context, &self.databases.catalogue);
         self.members.reports.tick(&mut self.context, own);

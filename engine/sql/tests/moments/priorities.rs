@@ -67,6 +67,49 @@ fn leadership_moves_only_to_a_voter_that_reaches_the_same_voters() {
 }
 
 #[test]
+fn a_lasting_broken_link_between_followers_impairs_one_of_them() {
+    let mut node = leading(1);
+    let impairments_after = |node: &mut TestNode, ticks, voters: &[u64]| {
+        for _ in 0..ticks {
+            for voter in voters {
+                let unreached = vec![NodeId(5 - voter)];
+                let impairment = None;
+                let report = MemberReport {
+                    impairment,
+                    unreached,
+                };
+                node.handle_inputs([receive(*voter, report.encode())]);
+            }
+            node.handle_inputs([Input::Tick]);
+            let has_heartbeat = |sent: &Message| matches!(sent, Message::Heartbeat { .. });
+            if node.sent.iter().any(has_heartbeat) {
+                (voters.iter()).for_each(|voter| node.confirm_by(*voter, u64::MAX));
+            }
+        }
+        Vec::from_iter(node.replica().impairments().into_values())
+    };
+    assert_eq!(impairments_after(&mut node, 300, &[2, 3]), []);
+    assert_eq!(
+        impairments_after(&mut node, 110, &[2, 3]),
+        [Impairment::BrokenLink]
+    );
+    // Node 3 is down, so the link does not matter.
+    assert_eq!(impairments_after(&mut node, 100, &[2]), []);
+}
+
+#[test]
+fn a_follower_without_a_priority_probes_the_other_voters_once_a_second() {
+    let mut node = leading(2);
+    node.handle_inputs([heartbeat(&node, 2, true)]);
+    node.persist();
+    for _ in 0..250 {
+        node.handle_inputs([heartbeat(&node, 2, false), Input::Tick]);
+    }
+    let is_probe = |sent: &&Message| matches!(sent, Message::PreVote { term: Term(0), .. });
+    assert_eq!(node.take_sent_to(3).iter().filter(is_probe).count(), 3);
+}
+
+#[test]
 fn leadership_does_not_move_to_an_impaired_voter() {
     let mut node = leading(2);
     let impaired = MemberReport {

@@ -589,11 +589,10 @@ impl TestNode {
         let granted = true;
         let term = self.term().next();
         self.sent.clear();
-        while !self
-            .sent
-            .iter()
-            .any(|message| matches!(message, Message::PreVote { .. }))
-        {
+        // A follower's probes are for term 0.
+        let campaigns =
+            |sent: &Message| matches!(sent, Message::PreVote { term, .. } if term.0 > 0);
+        while !self.sent.iter().any(campaigns) {
             self.handle_inputs([Input::Tick]);
         }
         self.handle_inputs([receive(2, Message::PreVoteReply { term, granted })]);

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use ringlite_raft::{ChangeError, FormatLevel, MemberRole, MembershipChange, NodeId};
 
+use super::reports::Reports;
 use super::roles::{Candidate, Presence, next_change};
 use super::secondary_shards::voter_lost_by;
 use super::{Members, managed};
@@ -140,7 +141,7 @@ impl Members {
             return;
         }
         let settings = self.settings.settings(context);
-        let candidates = candidates(context, settings.voter_gone_ticks());
+        let candidates = candidates(context, &self.reports, settings.voter_gone_ticks());
         if let Some((id, role)) = next_change(&candidates, settings.roles())
             && let Some(change) =
                 self.after_other_shards(context, MembershipChange::SetRole { id, role })
@@ -432,7 +433,7 @@ fn choose_id(context: &Context, members: &[Member]) -> NodeId {
     id
 }
 
-fn candidates(context: &Context, voter_gone_ticks: u64) -> Vec<Candidate> {
+fn candidates(context: &Context, reports: &Reports, voter_gone_ticks: u64) -> Vec<Candidate> {
     let own = context.raft.id();
     let presence = |id: NodeId| {
         let mut peers = context.raft.peers();
@@ -461,6 +462,8 @@ fn candidates(context: &Context, voter_gone_ticks: u64) -> Vec<Candidate> {
             weight: member.weight,
             presence: presence(member.id),
             is_caught_up: context.is_caught_up(member.id),
+            is_impaired: reports.impairment_of(member.id).is_some()
+                || !context.space_on(member.id).is_free(),
             is_leader: member.id == own,
             assigned: member.assigned,
         })

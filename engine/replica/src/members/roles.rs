@@ -9,8 +9,8 @@
 //! Two voters are worse than one, because every commit needs both. So a sole voter stays alone
 //! until two others can be promoted.
 //!
-//! Among equal candidates for a vote, the leader prefers one whose failure domain has no other
-//! voter, then the lower weight, then the lower id.
+//! Among the candidates for a vote, the leader prefers one that is not impaired, then one whose
+//! failure domain has no other voter, then the lower weight, then the lower id.
 
 use ringlite_raft::{MemberRole, NodeId};
 
@@ -26,6 +26,8 @@ pub(super) struct Candidate {
     pub(super) presence: Presence,
     /// Whether it has enough of the log to become a voter.
     pub(super) is_caught_up: bool,
+    /// Whether it reports an impairment, or a nearly full disk.
+    pub(super) is_impaired: bool,
     /// The leader's own role is never changed.
     pub(super) is_leader: bool,
     /// The role that an operator has assigned, which it keeps for as long as it is reachable.
@@ -172,13 +174,13 @@ impl<'a> View<'a> {
     }
 
     /// A member's rank as a voter. Lower is better.
-    fn rank(self, member: &Candidate) -> (bool, u64, NodeId) {
+    fn rank(self, member: &Candidate) -> (bool, bool, u64, NodeId) {
         let shares_domain = self.of(Voter).any(|voter| {
             voter.id != member.id
                 && voter.presence != Presence::Gone
                 && voter.failure_domain == member.failure_domain
         });
-        (shares_domain, member.weight, member.id)
+        (member.is_impaired, shares_domain, member.weight, member.id)
     }
 
     /// The member to demote if a role has too many. A silent one goes before a reachable one.
@@ -207,6 +209,7 @@ mod tests {
             weight: 0,
             presence: Presence::Here,
             is_caught_up: true,
+            is_impaired: false,
             // Node 1 leads.
             is_leader: id == 1,
             assigned: None,
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn ties_are_broken_by_domain_then_weight_then_id() {
+    fn ties_are_broken_by_health_then_domain_then_weight_then_id() {
         let mut members = cluster("VVSSS");
         for (at, domain, weight) in [(1, 1, 0), (2, 1, 0), (3, 2, 9), (4, 2, 5)] {
             members[at].failure_domain = domain;
@@ -286,6 +289,9 @@ mod tests {
         }
         // Node 3 shares its domain with node 2, and node 5 weighs less than node 4.
         assert_eq!(next_change(&members, TARGETS), Some((NodeId(5), Voter)));
+        members[4].is_impaired = true;
+        assert_eq!(next_change(&members, TARGETS), Some((NodeId(4), Voter)));
+        members[4].is_impaired = false;
         members[4].role = Voter;
         members[2].role = Voter;
         // Nodes 2 and 3 share a domain.

@@ -178,7 +178,8 @@ impl Members {
     pub(crate) fn successor(&self, context: &Context) -> Option<NodeId> {
         let guidance = self.following.guidance.as_ref()?;
         let wanted = wanted_leader(context, &self.settings, guidance)?;
-        self.can_take_over(context, wanted).then_some(wanted)
+        let cuts_off = self.reports.would_cut_off_voter(context, wanted);
+        (self.can_take_over(context, wanted) && !cuts_off).then_some(wanted)
     }
 
     /// Whether another node can become the leader now, and would keep the role.

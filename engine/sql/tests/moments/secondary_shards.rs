@@ -5,7 +5,7 @@ use ringlite_raft::{FormatLevel, Message, NodeId, Role};
 use super::test_node::{TestNode, receive};
 use super::{INSERT, Input};
 use ringlite_replica::request::SessionId;
-use ringlite_replica::{Guidance, ShardPlace, Status, follows};
+use ringlite_replica::{Guidance, MemberReport, ShardPlace, Status, follows};
 
 /// The leader of the second shard.
 fn leading() -> TestNode {
@@ -62,6 +62,21 @@ fn a_new_leader_waits_and_then_backs_off_between_transfers() {
     let other = guidance(&node, Some(3));
     node.handle_inputs([Input::Guided(other)]);
     assert_eq!(moves(&mut node, 10).len(), 1);
+}
+
+#[test]
+fn leadership_does_not_move_behind_a_broken_link() {
+    let mut node = leading();
+    node.handle_inputs([Input::Guided(guidance(&node, Some(2)))]);
+    let report = MemberReport {
+        impairment: None,
+        unreached: vec![NodeId(3)],
+    };
+    for _ in 0..10 {
+        node.handle_inputs([receive(2, report.encode())]);
+        assert!(moves(&mut node, 20).is_empty());
+    }
+    assert_eq!(moves(&mut node, 50).len(), 1);
 }
 
 #[test]

@@ -83,7 +83,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
         if shard.place().count > 1 {
             eprintln!("In {}:", shard.place());
         }
-        for line in explain(shard) {
+        for line in [explain(shard), explain_files(shard)].concat() {
             eprintln!("{line}");
         }
     }
@@ -163,6 +163,14 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     } else if forced.votes_lost() {
         lines.push("LOST: any entries after that, of which no record is left.".to_owned());
     }
+    if forced.votes_lost() {
+        lines.push("Its hard state is corrupt or outdated: its vote is unknown.".to_owned());
+    }
+    lines
+}
+
+fn explain_files(forced: &ForcedRecovery) -> Vec<String> {
+    let mut lines = Vec::new();
     for database in forced.torn_databases() {
         lines.push(format!(
             "The file of database {database:?} may hold part of the lost entries, and may be \
@@ -170,14 +178,18 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         ));
     }
     lines.extend(forced.missing_databases().map(explain_missing));
+    for database in forced.unchecked_databases() {
+        lines.push(format!(
+            "The file of database {database:?} has no checksums, so the node will accept it even \
+             if it is an older copy, and lose the changes that it lacks. If it may be one, do not \
+             confirm: recover another member."
+        ));
+    }
     for name in forced.unlisted_files() {
         lines.push(format!(
             "The file {name:?} belongs to no database in the manifest, and is moved to the copies. \
              If its data is missing afterwards, load it from there with `ringlite restore`."
         ));
-    }
-    if forced.votes_lost() {
-        lines.push("Its hard state is corrupt or outdated: its vote is unknown.".to_owned());
     }
     lines
 }

@@ -291,6 +291,14 @@ impl ForcedRecovery {
         self.identity.is_reconstructed
     }
 
+    /// The databases whose files have no checksums. The recovered node accepts them as they are.
+    pub fn unchecked_databases(&self) -> Vec<&str> {
+        let directory = self.directory.databases();
+        let exists = |name: &str, suffix| directory.join(format!("{name}{suffix}")).exists();
+        let names = self.recovered.manifest.databases.iter().map(|it| &*it.name);
+        (names.filter(|name| exists(name, "") && !exists(name, ".sum"))).collect()
+    }
+
     /// The databases whose files may hold parts of lost entries.
     pub fn torn_databases(&self) -> Vec<&str> {
         self.torn().map(|it| it.name.as_str()).collect()
@@ -412,7 +420,7 @@ impl ForcedRecovery {
     }
 
     fn apply(mut self, members: &Configuration, kept: PathBuf) -> Result<Outcome, StorageError> {
-        let term = self.save_hard_state()?;
+        let term = self.save_hard_state(members)?;
         // First, because the new segment reuses the indexes of lost entries.
         let writes = self.recovered.manifest.writes.truncated(self.last());
         if writes != self.recovered.manifest.writes {
@@ -444,13 +452,14 @@ impl ForcedRecovery {
     }
 
     /// Saves a term in which no node has voted, and clears the debt.
-    fn save_hard_state(&self) -> Result<Term, StorageError> {
+    fn save_hard_state(&self, members: &Configuration) -> Result<Term, StorageError> {
         let mut record = self.recovered.hard_state;
         let seen = self.owed().map_or(Term(0), |owed| owed.term);
         record.sequence += 1;
         record.term = record.term.max(self.recovered.end().term).max(seen).next();
         record.vote = None;
         record.debt = None;
+        record.voter_count = members.voter_count() as u32;
         hard_state::save(&self.directory.path(), &record)?;
         Ok(record.term)
     }

@@ -3,6 +3,8 @@
 
 use ringlite_raft::{Configuration, Entry, EntryKind, FormatLevel, LogIndex};
 
+use super::hard_state::HardStateRecord;
+
 /// Tracks whether the log has permanently reached [`FormatLevel::COMPRESSION`]: the configuration
 /// that sets the level is both durable and committed, so no truncation can remove it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,9 +50,12 @@ impl LevelTracker {
         }
     }
 
-    /// The number of voters in the newest configuration.
-    pub fn voter_count(&self) -> u32 {
-        self.voters.1
+    /// The number of voters that `saved` must record. A repair passes outdated configurations.
+    pub fn voter_count(&self, saved: &HardStateRecord) -> u32 {
+        match saved.debt {
+            Some(_) => saved.voter_count,
+            None => self.voters.1,
+        }
     }
 
     /// Whether a log that is durable up to this index may have compressed records.

@@ -190,23 +190,31 @@ impl Recovered {
     }
 
     /// Whether the log may have lost a membership change, so that the cluster may have other voters
-    /// than the recovered configuration. Once a repair has begun, the lost entries are no longer
-    /// visible, and the debt is the only evidence of them.
+    /// than the recovered configuration. Once a repair has begun or the segments are gone, the
+    /// hard state has the only evidence of that.
     pub(super) fn may_lack_members(&self) -> bool {
-        self.log.lacks_members() || Some(self.end()) < self.hard_state.debt
+        let known = self.configuration().map_or(0, |it| it.voter_count());
+        self.log.lacks_members()
+            || Some(self.end()) < self.hard_state.debt
+            || self.hard_state.voter_count as usize > known.max(1)
     }
 
     /// Durably records as debt the entries that the node may have acknowledged and lost. This must
     /// precede any write to the log.
     pub(super) fn record_debt(&mut self) -> Result<(), StorageError> {
+        let (saved, end) = (self.hard_state, self.end());
+        // A crash may have come between the end of a repair and this step.
+        self.hard_state.debt.take_if(|debt| *debt <= end);
         if let Some(debt) = self.new_debt()?
             && !mutation!(DebtForgotten)
         {
             if debt.term > self.hard_state.term {
                 (self.hard_state.term, self.hard_state.vote) = (debt.term, None);
             }
-            self.hard_state.sequence += 1;
             self.hard_state.debt = Some(debt);
+        }
+        if self.hard_state != saved {
+            self.hard_state.sequence += 1;
             hard_state::save(&self.directory.path(), &self.hard_state)?;
         }
         Ok(())
@@ -248,7 +256,7 @@ impl Recovered {
         if lacks_end && self.voter_count()? != 2 && !mutation!(LostEndGuessed) {
             warn!(
                 "the former end of the log is unknown, so this node does not vote until the other \
-                 voters have elected a leader without it: start any that are down"
+                 voters have elected a leader without it"
             );
             let (term, index) = (self.hard_state.term.next(), LogIndex(1));
             // Such a debt is cleared before the node acknowledges any entry beyond it.

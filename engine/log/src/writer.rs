@@ -443,7 +443,7 @@ impl Task {
             }
         }
         // If the log is lost, the hard state must show that this epoch existed, and its voters.
-        let needed = (self.durable_epoch, self.level.voter_count());
+        let needed = (self.durable_epoch, self.level.voter_count(&self.hard_state));
         if (self.hard_state.log_epoch, self.hard_state.voter_count) != needed {
             self.hard_state.voter_count = needed.1;
             self.save_mark().await?;

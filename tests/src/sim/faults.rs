@@ -148,7 +148,7 @@ impl Cluster {
                 node.disk.rot_both_copies(random);
                 self.faults.atlas.damaged(at);
                 self.tally.count(Kind::BothCopiesRot);
-            } else if may_damage && random.per_mille(300) && node.disk.delete_log() {
+            } else if may_damage && random.per_mille(700) && node.disk.delete_log() {
                 self.faults.atlas.damaged(at);
                 self.tally.count(Kind::LogDeleted);
             } else if may_damage && random.per_mille(600) {

@@ -253,12 +253,12 @@ impl LogWriter {
                     }));
                 }
                 Some(Begun::Append { io, entries, .. }) if entries.is_empty() => {
-                    let needed = (self.durable_epoch, self.level.voter_count());
+                    // The log itself has the effect of a debt that it has reached.
+                    let repaid = self.hard_state.debt.take_if(|debt| *debt <= self.end);
+                    let needed = (self.durable_epoch, self.level.voter_count(&self.hard_state));
                     let saved = (self.hard_state.log_epoch, self.hard_state.voter_count);
                     self.hard_state.voter_count = needed.1;
-                    if self.hard_state.debt.is_some_and(|debt| debt <= self.end) {
-                        // The log says by itself what the debt says.
-                        self.hard_state.debt = None;
+                    if repaid.is_some() {
                         self.begin_save(Some(io), 2);
                     } else if self.hard_state.version == RecordVersion::V2
                         && self.level.is_reached(self.durable_last)

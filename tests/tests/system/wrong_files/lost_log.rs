@@ -51,7 +51,7 @@ fn a_voter_without_its_log_elects_no_node_that_lacks_its_last_commits() {
     delete_log(&nodes, 1);
     nodes.restart(1);
     nodes.restart(2);
-    wait_for_log(&nodes, 1, "is corrupt", 1);
+    wait_for_log(&nodes, 1, "has lost log entries, and waits", 1);
     // Several election timeouts.
     std::thread::sleep(std::time::Duration::from_secs(2));
     nodes.restart(0);
@@ -61,6 +61,19 @@ fn a_voter_without_its_log_elects_no_node_that_lacks_its_last_commits() {
     // Node 1 has repaired its log, and votes again.
     nodes.kill(0);
     session(&nodes, "app").execute(INSERT, &[]).unwrap();
+}
+
+/// Only its log has recorded that other nodes have joined.
+#[test]
+fn the_first_node_of_a_new_cluster_fetches_its_deleted_log() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    nodes.kill(0);
+    delete_log(&nodes, 0);
+    nodes.restart(0);
+    wait_for_log(&nodes, 0, "the log is repaired", 1);
+    lead(&nodes, 0);
+    assert_rows(&nodes, 100);
 }
 
 /// No manifest has this configuration yet.
@@ -78,6 +91,20 @@ fn one_of_two_voters_elects_the_other_after_the_loss_of_its_log() {
     nodes.restart(1);
     nodes.restart(0);
     assert_rows(&nodes, 101);
+}
+
+#[test]
+fn the_voter_with_an_intact_log_is_recovered_if_the_others_have_lost_theirs() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    (0..3).for_each(|number| _ = nodes.stop(number));
+    (1..3).for_each(|number| delete_log(&nodes, number));
+    (0..3).for_each(|number| nodes.restart(number));
+    wait_for_log(&nodes, 1, "run `ringlite recover` on one of those", 1);
+    (0..3).for_each(|number| nodes.kill(number));
+    nodes.recover(0);
+    nodes.restart(0);
+    assert_rows(&nodes, 100);
 }
 
 #[test]
@@ -113,10 +140,12 @@ fn recover_names_the_files_that_it_moves_and_does_not_guess_the_end_of_a_lost_lo
     nodes.stop(0);
     let shard = nodes.nodes[0].data.join("shard-0");
     fs::write(shard.join("databases/app.bak"), "pages").unwrap();
+    fs::remove_file(shard.join("databases/other.sum")).unwrap();
     fs::remove_dir_all(shard.join("log")).unwrap();
     let report = nodes.recover(0).stderr;
     for words in [
         "\"app.bak\" belongs to no database",
+        "\"other\" has no checksums",
         "end of the log is unknown",
     ] {
         assert!(report.contains(words), "{report}");

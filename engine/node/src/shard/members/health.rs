@@ -15,6 +15,7 @@ pub(in crate::shard) struct Health {
     wrong_files: RefCell<Vec<DatabaseId>>,
     disputed: RefCell<Vec<String>>,
     preferred_standby: Cell<Option<NodeId>>,
+    awaits_log: Cell<bool>,
 }
 
 impl Health {
@@ -29,6 +30,8 @@ impl Health {
         files.retain(|_| !is_spare());
         self.report_wrong_files(&files, peers, shards);
         self.report_disputed(replica.with(Replica::disputed_databases), peers, shards);
+        let raft = replica.with(Replica::consensus);
+        self.report_lost_log(raft.debt.is_some() && raft.leader.is_none(), peers, shards);
         let standby = replica.with(Replica::preferred_standby);
         if self.preferred_standby.replace(standby) != standby {
             let warning = standby.map(|NodeId(id)| {
@@ -39,6 +42,21 @@ impl Health {
             });
             shards.set_warnings("priority", Vec::from_iter(warning));
         }
+    }
+
+    fn report_lost_log(&self, awaits_log: bool, peers: &Peers, shards: &Shards) {
+        if self.awaits_log.replace(awaits_log) == awaits_log {
+            return;
+        }
+        let (prefix, node) = (peers.place().prefix(), peers.identity().node);
+        let warning = awaits_log.then(|| {
+            format!(
+                "{prefix}node {node} has lost log entries, and waits for a leader that the other \
+                 voters elect. Start any that are down. If too few have an intact log, run \
+                 `ringlite recover` on one of those, as after the loss of the quorum"
+            )
+        });
+        shards.set_warnings(&format!("{prefix}log"), Vec::from_iter(warning));
     }
 
     /// Only the log names the databases, since every user can read the warnings.

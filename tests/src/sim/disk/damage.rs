@@ -16,7 +16,9 @@ impl Disk {
             return None;
         }
         let index = LogIndex(random.between(first.0, self.log.evidence.0));
-        self.log.places.get(&index).copied()
+        let place = self.log.places.get(&index).copied();
+        // The log may have been deleted since the node stopped.
+        place.filter(|place| self.directory.segment(place.segment).exists())
     }
 
     /// A record of any segment, except the last ones, of which nothing else tells that they were

@@ -38,7 +38,8 @@ def assert_ctrl_c_stops(call: Callable[[], object]) -> None:
 def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     db.execute("CREATE TEMP TABLE of_this_session (a)")
     assert_ctrl_c_stops(lambda: db.execute(ENDLESS))
-    assert_ctrl_c_stops(lambda: db.executescript("SELECT count(*) FROM t;" * 1_000_000))
+    script = "SELECT count(*) FROM t;" * 200_000 + "INSERT INTO of_this_session VALUES (1);"
+    assert_ctrl_c_stops(lambda: db.executescript(script))
     db.execute("INSERT INTO t (id) VALUES (1)")
     assert_ctrl_c_stops(lambda: db.execute(f"INSERT INTO t (id) {ENDLESS}"))
     db.rollback()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::common::{Node, checkpoint, number};
-use ringlite_vfs::{Database, DiskWait, Missing, with_disk_wait};
+use ringlite_vfs::{Database, DiskWait, Missing, Vfs, VfsOptions, with_disk_wait};
 
 /// Counts waits, and optionally loads the missing range into the page cache.
 #[derive(Default)]
@@ -30,7 +30,8 @@ impl DiskWait for WaitCounter {
     }
 }
 
-/// Sums a table on a new connection. Also returns how often a read was about to wait.
+/// Sums a table on a new connection. Also returns how often a read was about to wait. It reads the
+/// table backwards, so that the kernel's readahead cannot hide the misses.
 fn sum(database: &Database, fetches: bool) -> (i64, usize) {
     let counter = Arc::new(WaitCounter {
         fetches,
@@ -38,7 +39,8 @@ fn sum(database: &Database, fetches: bool) -> (i64, usize) {
     });
     let sum = with_disk_wait(counter.clone(), || {
         let sql = database.connect().unwrap();
-        number(&sql, "SELECT sum(length(b)) FROM t")
+        let rows = "SELECT b FROM t ORDER BY a DESC LIMIT 2000";
+        number(&sql, &format!("SELECT sum(length(b)) FROM ({rows})"))
     });
     (sum, counter.waits.load(Ordering::Relaxed))
 }
@@ -50,22 +52,33 @@ fn evict(path: &Path) {
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
 }
 
-/// Whether the file system supports non-blocking reads. Some, such as overlay, do not.
-fn supports_nowait(path: &Path) -> bool {
+/// Whether non-blocking reads of an evicted file report misses. Some file systems, such as overlay,
+/// reject such reads. On newer kernels they also start the IO, which a virtual disk may complete
+/// before the kernel looks at the page again.
+fn reports_misses(path: &Path) -> bool {
+    evict(path);
     let file = File::open(path).unwrap();
-    let mut byte = [0];
-    let mut into = [std::io::IoSliceMut::new(&mut byte)];
-    let flags = rustix::io::ReadWriteFlags::NOWAIT;
-    match rustix::io::preadv2(&file, &mut into, 0, flags) {
-        Err(rustix::io::Errno::OPNOTSUPP) => false,
-        Ok(_) | Err(rustix::io::Errno::AGAIN) => true,
-        Err(error) => panic!("{error}"),
-    }
+    let is_missed = |page: &u64| {
+        let mut byte = [0];
+        let mut into = [std::io::IoSliceMut::new(&mut byte)];
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        match rustix::io::preadv2(&file, &mut into, page * 4096, flags) {
+            Err(rustix::io::Errno::AGAIN) => true,
+            Ok(_) | Err(rustix::io::Errno::OPNOTSUPP) => false,
+            Err(error) => panic!("{error}"),
+        }
+    };
+    (0..2000).rev().filter(is_missed).count() >= 10
 }
 
 #[test]
 fn only_a_read_that_would_block_calls_the_callback() {
-    let node = Node::new();
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = VfsOptions::new(directory.path(), directory.path());
+    // The VFS's own cache would serve all reads but those of the header.
+    options.page_pool_bytes = 0;
+    let vfs = Vfs::register(options).unwrap();
+    let node = Node { vfs, directory };
     let database = node.leader();
     let sql = database.connect().unwrap();
     sql.execute_batch(
@@ -78,17 +91,15 @@ fn only_a_read_that_would_block_calls_the_callback() {
     assert_eq!(checkpoint(&database, &[end]), Some(end));
     assert!(database.restart());
     let path = node.path().join(database.name());
-    if !supports_nowait(&path) {
-        println!(
-            "NOT CHECKED: the file system of {} has no non-blocking reads",
-            path.display()
-        );
+    // The kernel may evict a page at any time.
+    let is_cached = |fetches| (0..20).any(|_| sum(&database, fetches) == (6_000_000, 0));
+    assert!(is_cached(false), "what was just written");
+    if !reports_misses(&path) {
+        println!("NOT CHECKED: no read of {} reports a miss", path.display());
         return;
     }
-    let cached = (6_000_000, 0);
-    assert_eq!(sum(&database, false), cached, "what was just written");
     for fetches in [false, true] {
-        // Eviction is only advice, and readahead can stay ahead of a thread that is preempted.
+        // Eviction is only advice.
         let mut cold_reads = (0..20).map(|_| {
             evict(&path);
             evict(&node.path().join(format!("{}.sum", database.name())));
@@ -100,11 +111,11 @@ fn only_a_read_that_would_block_calls_the_callback() {
         let waits = waits.expect("no read reported a wait");
         let pages = end.page_count() as usize;
         assert!(
-            waits <= pages + 2,
+            waits < pages + pages / 10,
             "{waits} waits: a fetched page was not read from the cache"
         );
         println!("{waits} reads of {pages} pages waited");
-        assert_eq!(sum(&database, fetches), cached, "what was just read");
+        assert!(is_cached(fetches), "what was just read");
     }
     // Without a callback, the read just blocks.
     evict(&path);

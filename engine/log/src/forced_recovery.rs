@@ -24,7 +24,7 @@ use super::hard_state::{self, HardStateRecord};
 use super::identity::{self, Identity};
 use super::manifest;
 use super::pending_recovery::impossible;
-use super::recovery::Recovered;
+use super::recovery::{Recovered, stands_for_unknown_end};
 use super::shard_directory::{self, ShardDirectory};
 use super::{Hint, StorageError, directory, predecessors, segment};
 use ringlite_runtime::database_mark;
@@ -260,9 +260,8 @@ impl ForcedRecovery {
 
     /// Whether the log may have ended anywhere after the last entry of which a trace is left.
     pub fn lacks_end(&self) -> bool {
-        // An earlier start has stored such a debt as the first index of the next term.
         self.fault().is_some_and(|fault| fault.lacks_end())
-            || self.owed().is_some_and(|it| it.index == LogIndex(1))
+            || self.owed().is_some_and(stands_for_unknown_end)
     }
 
     /// The files with data that belong to no database in the manifest. They are moved.
@@ -344,10 +343,9 @@ impl ForcedRecovery {
         let (root, mut identity) = (first.directory.data().to_owned(), first.identity.clone());
         let kept = Self::keep_copies_of_all(&shards)?;
         identity.is_half_forced = true;
-        let begun = first
-            .save_hints(&shards)
-            .and_then(|()| identity.save(&root));
-        begun.inspect_err(|_| remove_copies(&kept))?;
+        (first.save_hints(&shards)).inspect_err(|_| remove_copies(&kept))?;
+        // This may fail after it has replaced the identity, so the copies stay.
+        identity.save(&root)?;
         Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
         for (number, shard) in shards.into_iter().enumerate() {
             let place = shard.place();

@@ -5,8 +5,9 @@ use ringlite_raft::{Configuration, Entry, EntryKind, FormatLevel, LogIndex};
 
 use super::hard_state::HardStateRecord;
 
-/// Tracks whether the log has permanently reached [`FormatLevel::COMPRESSION`]: the configuration
-/// that sets the level is both durable and committed, so no truncation can remove it.
+/// Tracks the number of voters, and whether the log has permanently reached
+/// [`FormatLevel::COMPRESSION`]: the configuration that sets the level is both durable and
+/// committed, so no truncation can remove it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LevelTracker {
     /// The first configuration with that level; 0 if it precedes the log.
@@ -67,4 +68,37 @@ impl LevelTracker {
 
 fn allows_compression(configuration: &Configuration) -> bool {
     configuration.format_level() >= FormatLevel::COMPRESSION
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ringlite_raft::{Member, MemberRole, NodeId, Term};
+
+    use super::*;
+
+    fn voters(count: u64) -> Configuration {
+        let voter = |id| Member {
+            id: NodeId(id),
+            role: MemberRole::Voter,
+            context: Bytes::new(),
+        };
+        Configuration::new((1..=count).map(voter).collect()).unwrap()
+    }
+
+    #[test]
+    fn a_truncated_configuration_no_longer_counts() {
+        let (mut tracker, saved) = (LevelTracker::new(&voters(2)), HardStateRecord::default());
+        let entry = Entry {
+            term: Term(1),
+            index: LogIndex(5),
+            kind: EntryKind::Configuration,
+            payload: voters(3).encode(),
+        };
+        tracker.append(&entry, LogIndex(4));
+        tracker.truncate(LogIndex(6));
+        assert_eq!(tracker.voter_count(&saved), 3);
+        tracker.truncate(LogIndex(5));
+        assert_eq!(tracker.voter_count(&saved), 2);
+    }
 }

@@ -258,9 +258,9 @@ impl Recovered {
                 "the former end of the log is unknown, so this node does not vote until the other \
                  voters have elected a leader without it"
             );
-            let (term, index) = (self.hard_state.term.next(), LogIndex(1));
+            let (term, index) = (self.hard_state.term.next(), UNKNOWN_END_INDEX);
             // Such a debt is cleared before the node acknowledges any entry beyond it.
-            let is_owed = owed.is_some_and(|it| it.index == index);
+            let is_owed = owed.is_some_and(stands_for_unknown_end);
             return Ok((!is_owed).then_some(EntryId { term, index }));
         }
         let Some(debt) = fault.max(short) else {
@@ -482,6 +482,14 @@ fn hides_records(bytes: &[u8], scan: &SegmentScan) -> bool {
         hides_record(&record[..record_bytes(header.payload_bytes as usize)])
     };
     damage.is_some() || scan.records().iter().any(hides)
+}
+
+/// The debt of a log whose former end is unknown is this index in the next term.
+const UNKNOWN_END_INDEX: LogIndex = LogIndex(1);
+
+/// Whether a debt means that the former end of the log is unknown.
+pub(super) fn stands_for_unknown_end(debt: EntryId) -> bool {
+    debt.index == UNKNOWN_END_INDEX
 }
 
 impl LevelTracker {

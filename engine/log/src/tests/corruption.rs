@@ -244,6 +244,18 @@ fn a_lost_epoch_in_the_middle_is_detected() {
     assert_eq!(entries_of(&open(data.path(), true).unwrap()).len(), 19);
 }
 
+/// A crash can come between the end of a repair and the next hard state.
+#[test]
+fn a_start_clears_a_debt_that_the_log_covers() {
+    let data = twenty(0);
+    let shard = data.path().join("shard-0");
+    let mut state = hard_state::load(&shard).unwrap().unwrap();
+    (state.debt, state.sequence) = (Some(OLD_END), state.sequence + 1);
+    hard_state::save(&shard, &state).unwrap();
+    open(data.path(), false).unwrap();
+    assert_eq!(debt_on_disk(data.path()), None);
+}
+
 #[test]
 fn a_second_corruption_does_not_reduce_the_debt() {
     let data = twenty(0);

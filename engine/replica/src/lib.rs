@@ -36,7 +36,6 @@ mod clients;
 mod cluster_settings;
 mod config;
 mod context;
-mod database_id;
 mod databases;
 pub mod deltas;
 mod disk_space;
@@ -48,19 +47,16 @@ mod interface;
 mod log_window;
 pub mod member;
 mod members;
-pub mod payload;
 mod positions;
 mod replica;
 pub mod request;
 pub mod rows;
 mod shard_place;
 mod speculation;
-pub mod varint;
 pub mod writes;
 
 pub use cluster_settings::{ClusterSettings, RoleTargets};
 pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, TICK_MS, WAL_BYTES_DEFAULT, ticks_to_ms};
-pub use database_id::{DatabaseId, USERS_DATABASE};
 pub use databases::{
     CheckpointPace, DIGESTS_WAITING_MAX, DatabaseStatus, DigestReport, RESTORE_CHUNK_BYTES_MAX,
     WrongFile,
@@ -79,5 +75,6 @@ pub use members::{
 };
 pub use positions::Positions;
 pub use replica::Replica;
+pub use ringlite_entries::{DatabaseId, USERS_DATABASE, payload, varint};
 pub use ringlite_formation::{comparison, discovery};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};

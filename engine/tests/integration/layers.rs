@@ -12,6 +12,7 @@ const CRATES: &[&str] = &[
     "ringlite-raft",
     "ringlite-vfs",
     "ringlite-dqlite-files",
+    "ringlite-entries",
     "ringlite-formation",
     "ringlite-syntax",
     "ringlite-functions",

@@ -5,11 +5,7 @@
 //! needed for safety except that checksum: after any failure the leader sends whole pages.
 //! `docs/internals/deltas.md` has the design.
 
-mod entry;
-mod fields;
-mod matching;
 mod message;
-mod operations;
 mod receiving;
 mod sending;
 mod store;
@@ -17,13 +13,12 @@ mod store;
 mod tests;
 mod unapplied;
 
+pub use ringlite_entries::delta::{Delta, DeltaError, encode};
 use ringlite_raft::{Input as ToRaft, Message, NodeId};
 
 pub use crate::bases::{BasePage, Bases, Reader};
 use crate::context::Context;
 use crate::databases::Databases;
-pub use entry::{Delta, encode};
-pub use fields::DeltaError;
 pub(crate) use message::commit_of;
 pub use message::{DeltaAppend, DeltaMessage};
 use receiving::Receiving;

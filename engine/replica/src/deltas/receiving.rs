@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use ringlite_entries::delta;
 use ringlite_raft::{Entry, EntryId, Input as ToRaft, LogIndex, NodeId, Term};
 
 use super::unapplied::Unapplied;
-use super::{BasePage, Bases, Delta, DeltaAppend, DeltaMessage, Deltas, Reader, entry};
+use super::{BasePage, Bases, Delta, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Databases;
@@ -188,7 +189,7 @@ impl Deltas {
             self.counts.cold += 1;
             bases.reader = Reader::ColdFollower {
                 leader,
-                whole_bytes: entry::payload_bytes(&delta).unwrap_or(0),
+                whole_bytes: delta::payload_bytes(&delta).unwrap_or(0),
             };
             return self.read_bases(context, bases);
         }

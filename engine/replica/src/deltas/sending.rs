@@ -3,9 +3,10 @@
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, VecDeque};
 
+use ringlite_entries::delta;
 use ringlite_raft::{EntryId, FormatLevel, Input as ToRaft, LogIndex, Message, NodeId, Term};
 
-use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader, entry};
+use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Catalogue;
@@ -61,7 +62,7 @@ impl Deltas {
     ) {
         let is_cheap = self.sending.is_loopback && page_bytes <= LOOPBACK_WHOLE_BYTES_MAX;
         if is_cheap
-            || page_bytes > entry::PAGE_BYTES_MAX
+            || page_bytes > delta::PAGE_BYTES_MAX
             || !self.is_delta_wanted(context, levels, first)
         {
             return;
@@ -126,7 +127,7 @@ impl Deltas {
             unreachable!("the bases of entry {index} come before the next input");
         };
         let image = |database, number| bases.image(database, number);
-        if let Some(delta) = entry::encode(&entry.payload, &sections, image)
+        if let Some(delta) = delta::encode(&entry.payload, &sections, image)
             && delta.len() < entry.payload.len()
         {
             self.store

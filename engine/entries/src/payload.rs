@@ -148,7 +148,7 @@ pub enum Section {
     PagesAhead(DatabaseChange),
     /// Discards the staged chunks of this database.
     DiscardAhead(DatabaseId),
-    /// The records of the [tagged writes](crate::writes) that commit with this entry.
+    /// The records of the tagged writes that commit with this entry.
     Writes(Bytes),
 }
 

@@ -1,17 +1,24 @@
-//! The delta of an entry: its payload, with each page described by [operations](super::operations).
+//! The delta of an entry: its payload, with each page described by literals and copies from bases.
+
+mod fields;
+mod matching;
+mod operations;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{Page, PageNumber, PageSize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fields::{DeltaError, put_number, require, take_bytes, take_number};
-use super::operations::{Dictionary, put_page, take_page};
 use crate::DatabaseId;
 use crate::payload::{self, DatabaseChange, DigestStep, Section};
+use crate::varint::put_number;
+pub use fields::{DeltaError, require, take_bytes, take_number};
+use operations::{Dictionary, put_page, take_page};
 
 /// An entry with more bytes of pages has no delta, which bounds the work of one step.
-pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
+pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Added to the logarithm of a section's page size if its digests follow.
 const HAS_DIGESTS: u32 = 32;
 
@@ -46,7 +53,7 @@ pub fn encode<'a>(
             page_bytes,
         };
         let mut is_used = vec![false; pages.len()];
-        for (place, matches) in super::matching::find(&pages, dictionary).iter().enumerate() {
+        for (place, matches) in matching::find(&pages, dictionary).iter().enumerate() {
             put_page(&mut operations, pages[place], matches);
             for found in matches {
                 if let Some(shift) = found.shift {
@@ -94,7 +101,10 @@ fn take_flagged(from: &mut &[u8]) -> Result<(u32, bool), DeltaError> {
 }
 
 /// The length of the payload that a delta expands to.
-pub(super) fn payload_bytes(mut delta: &[u8]) -> Result<usize, DeltaError> {
+///
+/// # Errors
+/// It does not begin with a length.
+pub fn payload_bytes(mut delta: &[u8]) -> Result<usize, DeltaError> {
     take_number::<u32>(&mut delta).map(|bytes| bytes as usize)
 }
 
@@ -166,7 +176,7 @@ impl<'a> Delta<'a> {
     }
 
     /// The total length of its pages.
-    pub(super) fn page_bytes(&self) -> usize {
+    pub fn page_bytes(&self) -> usize {
         let sections = self.sections.iter();
         sections
             .map(|it| it.pages.len() * it.page_size.as_usize())

@@ -1,7 +1,5 @@
 //! The fields that deltas and their messages consist of. Numbers are LEB128 varints.
 
-pub(super) use crate::varint::put_number;
-
 /// Why a delta cannot be expanded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaError {
@@ -17,14 +15,25 @@ pub enum DeltaError {
 }
 
 /// Reads a number, which must fit into `T`.
-pub(super) fn take_number<T: TryFrom<u64>>(from: &mut &[u8]) -> Result<T, DeltaError> {
+///
+/// # Errors
+/// It is truncated or too large.
+pub fn take_number<T: TryFrom<u64>>(from: &mut &[u8]) -> Result<T, DeltaError> {
     crate::varint::take_number(from).ok_or(DeltaError::Malformed)
 }
 
-pub(super) fn take_bytes<'a>(from: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], DeltaError> {
+/// Splits off the next bytes.
+///
+/// # Errors
+/// There are too few.
+pub fn take_bytes<'a>(from: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], DeltaError> {
     from.split_off(..bytes).ok_or(DeltaError::Malformed)
 }
 
-pub(super) fn require(is_valid: bool) -> Result<(), DeltaError> {
+/// Checks a condition on a field.
+///
+/// # Errors
+/// It does not hold.
+pub fn require(is_valid: bool) -> Result<(), DeltaError> {
     is_valid.then_some(()).ok_or(DeltaError::Malformed)
 }

@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use ringlite_replica::{Error, request::Account};
 use ringlite_syntax::tokens::is_one_of;
+use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext};
-use rusqlite::{Connection, ffi};
 
 use super::pragmas;
 use super::schemas::{SessionDatabase, schemas};
-use crate::users::{Permissions, Refused, Users};
+pub(super) use crate::users::not_authorized;
+use crate::users::{Permissions, Users};
 use ringlite_replica::request::Principal;
 
 /// The account of an external client for which SQL runs. SQL of the node itself has none.
@@ -101,23 +102,6 @@ impl Access {
     fn denied(&self, lacking: Permissions, database: &str) -> Error {
         let denial = self.users.refused(self.account, lacking, Some(database));
         denial.into()
-    }
-}
-
-impl From<Refused> for Error {
-    fn from(denial: Refused) -> Self {
-        match denial {
-            Refused::Starting => Self::NotLeader { leader: None },
-            Refused::Because(reason) => not_authorized(&reason),
-        }
-    }
-}
-
-/// The error for any denied action.
-pub(super) fn not_authorized(reason: &str) -> Error {
-    Error::Sqlite {
-        code: ffi::SQLITE_AUTH,
-        message: format!("not authorized: {reason}"),
     }
 }
 

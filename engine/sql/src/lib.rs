@@ -41,7 +41,6 @@ mod statement;
 mod subject;
 mod text_functions;
 mod unlisted_files;
-pub mod users;
 mod verb;
 mod watch;
 pub mod workers;
@@ -70,6 +69,7 @@ use ringlite_replica::{
     },
 };
 use ringlite_runtime::statements::Totals;
+pub use ringlite_users as users;
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};

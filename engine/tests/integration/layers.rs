@@ -17,6 +17,7 @@ const CRATES: &[&str] = &[
     "ringlite-syntax",
     "ringlite-functions",
     "ringlite-replica",
+    "ringlite-users",
     "ringlite-runtime",
     "ringlite-store",
     "ringlite-log",

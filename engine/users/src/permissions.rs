@@ -22,9 +22,9 @@ impl Permissions {
     /// To change the members and their roles, and to drop and restore databases.
     pub const OPERATE: Self = Self(1 << 5);
     /// To manage users and their permissions.
-    pub(crate) const USERS: Self = Self(1 << 6);
+    pub const USERS: Self = Self(1 << 6);
     /// To see a database's schema. It is never granted: any other permission there implies it.
-    pub(crate) const SEE_SCHEMA: Self = Self(1 << 7);
+    pub const SEE_SCHEMA: Self = Self(1 << 7);
     /// All permissions that can be granted.
     pub const ALL: Self = Self(0x7f);
     /// The permissions that apply to the whole cluster, and not to a single database.

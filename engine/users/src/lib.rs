@@ -3,6 +3,8 @@
 //! The shard with the users database publishes each commit ([`Users::set`]) before it is
 //! acknowledged. Every external request is checked against the published state.
 
+#![forbid(unsafe_code)]
+
 pub mod passwords;
 mod permissions;
 mod setup;
@@ -13,14 +15,14 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 pub use passwords::{PasswordError, as_typed};
 pub use permissions::Permissions;
-use ringlite_replica::request::Account;
+use ringlite_replica::Error;
+use ringlite_replica::request::{Account, Principal};
 pub use setup::hash_password;
 pub use setup::{CREATE_TABLES, HashError};
 pub use table::{ANYBODY, HAS_TABLES, USERS_DATABASE};
 pub use table::{READ_ALL, Table};
 
 use self::table::User;
-use ringlite_replica::request::Principal;
 
 /// The node's knowledge of the users.
 #[derive(Debug, Default)]
@@ -94,6 +96,23 @@ pub enum Refused {
     Starting,
     /// The client is not authenticated, or lacks a permission. The string is the message for it.
     Because(String),
+}
+
+impl From<Refused> for Error {
+    fn from(denial: Refused) -> Self {
+        match denial {
+            Refused::Starting => Self::NotLeader { leader: None },
+            Refused::Because(reason) => not_authorized(&reason),
+        }
+    }
+}
+
+/// The error for any denied action.
+pub fn not_authorized(reason: &str) -> Error {
+    Error::Sqlite {
+        code: rusqlite::ffi::SQLITE_AUTH,
+        message: format!("not authorized: {reason}"),
+    }
 }
 
 impl Users {
@@ -218,7 +237,7 @@ impl Users {
     }
 
     /// The id of the user whose permissions an account has. A later user of that name has another.
-    pub(crate) fn user_id(&self, account: Account) -> Option<i64> {
+    pub fn user_id(&self, account: Account) -> Option<i64> {
         let state = self.read();
         match &state.known {
             Known::Users(table) => Some(state.holder(account)?.user(table)?.id),

@@ -54,6 +54,18 @@ const MISTAKES: &[Mistake] = &[
         ],
     },
     Mistake {
+        what: "",
+        made_by: "",
+        bugs: &[
+            ("RangeDropped", "merging two patches loses the earlier one"),
+            ("BaseNotChecked", "a patch is applied to a corrupt base"),
+            (
+                "PatchesCompacted",
+                "the log is compacted although a lagging member may have the only intact base",
+            ),
+        ],
+    },
+    Mistake {
         what: "a node believes whatever database file it finds",
         made_by: "Ringlite 0.3.0",
         bugs: &[

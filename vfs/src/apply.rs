@@ -9,6 +9,7 @@ use crate::header::CommitPoint;
 use crate::large::Staged;
 use crate::lock;
 use crate::page::{Page, PageNumber};
+use crate::patch::Patch;
 use crate::sync::atomic::Ordering;
 
 /// How long an apply waits for a connection that holds WRITE. On a follower, a connection holds it
@@ -40,7 +41,21 @@ impl Database {
         pages: &[(PageNumber, Page)],
         page_count: u32,
     ) -> Result<CommitPoint, VfsError> {
-        self.check_pages(pages, page_count)?;
+        self.apply_patched(staged, pages, &[], page_count)
+    }
+
+    /// Like [`Database::apply_staged`], for a commit that also has `patches` for other pages,
+    /// sorted by page number. This reads no base. A page is rebuilt and verified when it is needed.
+    pub fn apply_patched(
+        &self,
+        staged: Option<Staged>,
+        pages: &[(PageNumber, Page)],
+        patches: &[(PageNumber, Patch)],
+        page_count: u32,
+    ) -> Result<CommitPoint, VfsError> {
+        let page_bytes = self.page_size().as_usize();
+        self.check_pages(pages, page_count, |page| page.len() == page_bytes)?;
+        self.check_pages(patches, page_count, |patch| patch.fits(page_bytes))?;
         let inner = &*self.inner;
         let _maintenance = lock(&inner.maintenance);
         inner.require_present()?;
@@ -51,7 +66,7 @@ impl Database {
         })?;
         let live = epoch.live.index.live_header();
         let staged_frames = staged.as_ref().map_or(0, Staged::frames);
-        let pages = if !pages.is_empty() || staged_frames > 0 {
+        let pages = if !pages.is_empty() || !patches.is_empty() || staged_frames > 0 {
             Cow::Borrowed(pages)
         } else if live.page_count() == page_count {
             return Ok(lock(&inner.history).commit_point());
@@ -61,18 +76,23 @@ impl Database {
             let page = inner.page_one(&epoch, live.max_frame())?;
             Cow::Owned(vec![(PageNumber(1), page)])
         };
-        let max_frame = u32::try_from(staged_frames + pages.len())
+        let max_frame = u32::try_from(staged_frames + pages.len() + patches.len())
             .ok()
             .and_then(|count| live.max_frame().checked_add(count))
             .ok_or_else(|| self.invalid_pages(0, "exceeds the capacity of the WAL"))?;
         let numbers = staged.iter().flat_map(Staged::numbers);
         let numbers = numbers.chain(pages.iter().map(|(number, _)| *number));
+        let numbers = numbers.chain(patches.iter().map(|(number, _)| *number));
         epoch.live.index.append(live.max_frame() + 1, numbers);
         let (spill, ahead) = staged.map_or((None, Vec::new()), |at| (at.spill, at.in_memory));
         let all = ahead.iter().chain(&*pages);
         let appended = epoch
             .frames
             .replace_after(live.max_frame() as usize, spill, all);
+        let before_patches = max_frame - patches.len() as u32;
+        let base_of = |number| epoch.live.index.find(number, before_patches);
+        let patches = patches.iter().map(|(at, patch)| (*at, patch, base_of(*at)));
+        let appended = appended.and_then(|()| epoch.frames.append_patches(patches));
         appended.map_err(|fault| inner.ended(fault))?;
         let header = live.next_commit(max_frame, page_count);
         epoch.live.index.publish(&header);
@@ -106,7 +126,12 @@ impl Database {
         Ok(())
     }
 
-    fn check_pages(&self, pages: &[(PageNumber, Page)], page_count: u32) -> Result<(), VfsError> {
+    fn check_pages<T>(
+        &self,
+        pages: &[(PageNumber, T)],
+        page_count: u32,
+        has_page_size: impl Fn(&T) -> bool,
+    ) -> Result<(), VfsError> {
         if page_count == 0 {
             return Err(self.invalid_pages(1, "is missing: a database has at least one page"));
         }
@@ -116,7 +141,7 @@ impl Database {
                 "is out of order, or a duplicate"
             } else if number.0 > page_count {
                 "is beyond the end of the database"
-            } else if page.len() != self.page_size().as_usize() {
+            } else if !has_page_size(page) {
                 "does not have the database's page size"
             } else {
                 previous = number.0;

@@ -1,18 +1,27 @@
-//! Single page images as of a commit, as bases for deltas.
-//!
-//! The caller verifies the rebuilt entry, so this takes no locks against checkpoints and checks no
-//! page checksums. A base that is not readily available is simply missing.
+//! The previous images of pages, as bases for patches and deltas. A base that is not readily
+//! available is simply missing.
 
-use crate::database::Database;
+use crate::database::{Database, DatabaseInner};
+use crate::epoch::Epoch;
 use crate::frames::{Image, NewestFrame};
-use crate::header::CommitPoint;
+use crate::header::{CommitPoint, IndexHeader};
 use crate::lock;
 use crate::main_file::Reach;
 use crate::page::{Page, PageNumber};
+use crate::patch::Patch;
+use crate::registration::Vfs;
+
+impl Vfs {
+    /// Makes captures include the [bases](crate::Capture::bases) that are within `reach`, or none.
+    /// The WAL then keeps patches for those pages too, so they depend on their bases in the file.
+    pub fn capture_bases(&self, reach: Option<Reach>) {
+        *lock(&self.inner.reach_of_bases) = reach;
+    }
+}
 
 impl Database {
-    /// The image of a page as of the commit `at`, if it is within reach. It may be wrong if the
-    /// file is corrupt, or already holds later commits.
+    /// The image of a page as of the commit `at`, if it is within reach. It takes no locks against
+    /// checkpoints, so the image may be wrong if the file is corrupt, or holds later commits.
     pub fn base_page(&self, at: &CommitPoint, number: PageNumber, reach: Reach) -> Option<Page> {
         if !(1..=at.page_count()).contains(&number.0) {
             return None;
@@ -22,22 +31,77 @@ impl Database {
         let resolved = lock(&inner.history).resolve(at);
         let max_frame = resolved.map_or(0, |at| at.position.frame);
         let epoch = inner.epoch();
-        if let Some(frame) = epoch.live.index.find(number, max_frame) {
-            let images = epoch.frames.images(&[NewestFrame { number, frame }]);
-            match images.ok().and_then(|mut images| images.pop()) {
-                Some((_, Image::InMemory(page))) => return Some(page),
-                Some((_, Image::Checkpointed)) => {}
-                Some((_, Image::Spilled(slot))) if reach == Reach::Disk => {
-                    return slot.page(inner.page_size).ok();
-                }
-                _ => return None,
-            }
-        }
-        inner.file.unchecked_page(number, reach)
+        let frame = epoch.live.index.find(number, max_frame);
+        let in_file = || inner.file.unchecked_page(number, reach);
+        inner.page_within(&epoch, (number, frame), reach, in_file)
     }
 
     /// Brings a part of the file into the kernel's page cache. This blocks.
     pub fn prefetch(&self, offset: u64, bytes: usize) {
         self.inner.file.prefetch(offset, bytes);
+    }
+}
+
+impl DatabaseInner {
+    /// Gives patches to the frames that follow the commit `before`, and returns their verified
+    /// bases. `pages` are the images of `newest`. The caller holds `history`.
+    pub(crate) fn patch_captured(
+        &self,
+        epoch: &Epoch,
+        before: &IndexHeader,
+        newest: &[NewestFrame],
+        pages: &[(PageNumber, Page)],
+    ) -> Vec<(PageNumber, Page)> {
+        let Some(reach) = *lock(&self.vfs.reach_of_bases) else {
+            return Vec::new();
+        };
+        let patch_of = |(&NewestFrame { number, frame }, (_, page)): (_, &(_, Page))| {
+            // Beyond the previous size, the WAL and the file may have remains of a larger database.
+            if number.0 > before.page_count() {
+                return None;
+            }
+            let previous = epoch.live.index.find(number, frame - 1);
+            if previous > Some(before.max_frame()) {
+                return None;
+            }
+            let in_file = || self.file.checked_page(number, reach);
+            let base = self.page_within(epoch, (number, previous), reach, in_file)?;
+            let patch = Patch::with_checksum(&base, page, epoch.frames.checksum(frame).ok()??);
+            (patch.is_small(page.len())).then_some(((number, base), (frame, patch, previous)))
+        };
+        let (bases, patches) = newest.iter().zip(pages).filter_map(patch_of).unzip();
+        epoch.frames.attach_patches(patches);
+        bases
+    }
+
+    /// The image of a page in a frame, if it is within reach. `in_file` is called if the page has
+    /// no frame, or that is checkpointed.
+    fn page_within(
+        &self,
+        epoch: &Epoch,
+        (number, frame): (PageNumber, Option<u32>),
+        reach: Reach,
+        in_file: impl FnOnce() -> Option<Page>,
+    ) -> Option<Page> {
+        let Some(frame) = frame else {
+            return in_file();
+        };
+        let whole = |image| match image {
+            Image::InMemory(page) => Some(page),
+            Image::Spilled(slot) if reach == Reach::Disk => slot.page(self.page_size).ok(),
+            Image::Checkpointed => self.file.unchecked_page(number, reach),
+            Image::Spilled(_) | Image::Patched(..) => None,
+        };
+        match epoch.frames.image(frame).ok()? {
+            Image::Checkpointed => in_file(),
+            Image::Patched(base, patches) => {
+                let base = Image::InMemory(whole(*base)?);
+                let rebuilt = self.rebuild(number, &base, &patches).ok();
+                let page = rebuilt.filter(|it| it.is_verified)?.page;
+                epoch.frames.cache(frame, patches.last()?, &page);
+                Some(page)
+            }
+            image => whole(image),
+        }
     }
 }

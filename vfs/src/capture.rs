@@ -16,6 +16,10 @@ pub struct Capture {
     /// The last image of each changed page, sorted by page number. It omits pages above
     /// `page_count`, which a transaction may have written before it shrank the database.
     pub pages: Vec<(PageNumber, Page)>,
+    /// The images of some of these pages before the commits, sorted by page number, for their
+    /// [patches](crate::Patch). Empty unless [`Vfs::capture_bases`](crate::Vfs::capture_bases) has
+    /// asked for them.
+    pub bases: Vec<(PageNumber, Page)>,
     /// The size of the database after the last of these commits, in pages.
     pub page_count: u32,
     /// The last of these commits.
@@ -82,20 +86,23 @@ impl Database {
         let epoch = inner.epoch();
         let sent_up_to = history.sent_up_to.take();
         let first = sent_up_to.unwrap_or(history.captured.max_frame()) + 1;
-        let images = epoch
-            .frames
-            .newest(first, commit_point.position.frame)
-            .and_then(|mut newest| {
-                newest.retain(|entry| entry.number.0 <= commit_point.page_count());
-                epoch.frames.images(&newest)
-            });
+        let newest = epoch.frames.newest(first, commit_point.position.frame);
+        let loaded = newest.ok().and_then(|mut newest| {
+            newest.retain(|entry| entry.number.0 <= commit_point.page_count());
+            let pages = inner.load(&epoch, epoch.frames.images(&newest).ok()?);
+            Some((newest, pages.ok()?))
+        });
         // The epoch is alive, and frames at or below a committed one are never dropped. Continuing
         // without them would silently lose a commit.
-        let pages = images.ok().and_then(|images| inner.load(images).ok());
-        let pages = pages.expect("frames that were not sent ahead are in memory");
+        let (newest, pages) = loaded.expect("frames that were not sent ahead are in memory");
+        let bases = match sent_up_to {
+            Some(_) => Vec::new(),
+            None => inner.patch_captured(&epoch, &history.captured, &newest, &pages),
+        };
         history.captured = history.committed;
         Some(Capture {
             pages,
+            bases,
             page_count: commit_point.page_count(),
             commit_point,
             follows_sent: sent_up_to.is_some(),

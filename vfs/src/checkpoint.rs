@@ -10,6 +10,9 @@
 //! The images up to M are then freed. An earlier reader that finds one of these frames is given the
 //! file's page instead, which is the same: the frame is the page's newest in that reader's
 //! snapshot, and no checkpoint passes that snapshot.
+//!
+//! A reader of a patched frame does read the page that is being written, as its base. But the
+//! checkpoint changes only bytes that the reader's patches overwrite.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,10 +20,13 @@ use std::sync::Arc;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::error::VfsError;
-use crate::frames::{FrameFault, FrameStore, NewestFrame};
+use crate::frames::{FrameFault, FrameStore, Image, NewestFrame};
 use crate::header::CommitPoint;
 use crate::lock;
 use crate::locks::{CHECKPOINT, READ_FIRST};
+use crate::main_file::PageWrite;
+use crate::page::PageNumber;
+use crate::unverified::WRONG_PAGE_CHECKSUM;
 
 /// A slice frees this many times as many pages as it would write. Freeing a GiB in one step would
 /// stall log writes on the same disk.
@@ -126,6 +132,11 @@ impl Backfill {
         &self.end
     }
 
+    /// See [`Database::has_unverified_pages`].
+    pub fn has_unverified_pages(&self) -> bool {
+        !lock(&self.database.unverified).is_empty()
+    }
+
     /// How many frames it covers. Only the newest frame of each page is written.
     pub fn frames(&self) -> usize {
         (self.last - self.backfilled) as usize
@@ -162,16 +173,40 @@ impl Backfill {
         };
         let slice = written + pages_max.max(1).min(newest.len() - written);
         let images = self.look_up(|frames| frames.images(&newest[*written..slice]))?;
-        let pages = self.database.load(images)?;
-        self.database.file.write_pages(&pages)?;
+        self.write_images(images)?;
         let more = slice < newest.len() || self.resize_step(pages_max)?;
         if !more {
-            self.database.file.sums().note_recent_pages(newest);
+            let mut verified = newest.clone();
+            let unverified = lock(&self.database.unverified);
+            verified.retain(|it| !unverified.contains(it.number));
+            drop(unverified);
+            self.database.file.sums().note_recent_pages(verified);
             self.stage = Stage::Written;
         } else if let Stage::Writing { written, .. } = &mut self.stage {
             *written = slice;
         }
         Ok(more)
+    }
+
+    /// A page that fails its checksum is written too, with the checksum that it should have. Later
+    /// patches may still complete it, and otherwise it stays recognisable as corrupt.
+    fn write_images(&self, images: Vec<(PageNumber, Image)>) -> Result<(), VfsError> {
+        let database = &*self.database;
+        let _rewriting = lock(&database.rewriting);
+        let load = |(number, image)| match image {
+            Image::InMemory(page) => Ok(PageWrite::new(number, page)),
+            Image::Patched(base, patches) => database.rebuild(number, &base, &patches),
+            image => database.rebuild(number, &image, &[]),
+        };
+        let mut pages: Vec<_> = images.into_iter().map(load).collect::<Result<_, _>>()?;
+        if lock(&database.unverified).is_file_wrong {
+            let unverified = pages.iter_mut().filter(|page| !page.is_verified);
+            unverified.for_each(|page| page.checksum = WRONG_PAGE_CHECKSUM);
+        }
+        database.file.write_pages(&pages)?;
+        let mut unverified = lock(&database.unverified);
+        (pages.iter()).for_each(|page| unverified.note(page.number, page.is_verified));
+        Ok(())
     }
 
     /// Moves the file's size towards that of the database. Returns true if it is still too long.
@@ -181,6 +216,7 @@ impl Backfill {
         let freed = (pages_max.max(1) as u64).saturating_mul(FREED_PER_WRITTEN);
         let left = u32::try_from(pages.saturating_sub(freed)).unwrap_or(u32::MAX);
         file.resize(left.max(page_count))?;
+        lock(&self.database.unverified).truncate(page_count);
         Ok(left > page_count)
     }
 

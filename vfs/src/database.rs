@@ -16,6 +16,7 @@ use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::PooledPage;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, RwLock};
+use crate::unverified::Unverified;
 use crate::vfs_state::VfsInner;
 use crate::wal_position::WalPosition;
 use crate::{lock, read_lock};
@@ -63,6 +64,10 @@ pub(crate) struct DatabaseInner {
     pub(crate) changed_pages: Mutex<ChangedPages>,
     /// How often SQLite has requested recovery, which should never happen.
     pub(crate) recovery_requests: AtomicU64,
+    /// Held while a checkpoint or a repair reads pages of the file and writes them back. Taken
+    /// before `maintenance`.
+    pub(crate) rewriting: Mutex<()>,
+    pub(crate) unverified: Mutex<Unverified>,
     /// The first corrupt page that was read from the file since it was last known to be intact.
     corrupt_page: Mutex<Option<PageNumber>>,
 }
@@ -104,6 +109,8 @@ impl DatabaseInner {
             current: RwLock::new(Arc::new(Epoch::first(page_size, &header))),
             changed_pages: Mutex::new(ChangedPages::default()),
             recovery_requests: AtomicU64::new(0),
+            rewriting: Mutex::new(()),
+            unverified: Mutex::default(),
             corrupt_page: Mutex::new(None),
         })
     }
@@ -217,13 +224,20 @@ impl DatabaseInner {
     /// Loads the images of frames, some of which may have to be read from disk.
     pub(crate) fn load(
         &self,
+        epoch: &Epoch,
         images: Vec<(PageNumber, Image)>,
     ) -> Result<Vec<(PageNumber, Page)>, VfsError> {
-        let load = |(number, image)| Ok((number, self.load_one(number, image)?));
+        let load = |(number, image)| Ok((number, self.load_one(epoch, number, image)?));
         images.into_iter().map(load).collect()
     }
 
-    fn load_one(&self, number: PageNumber, image: Image) -> Result<Page, VfsError> {
+    /// The same for one frame.
+    pub(crate) fn load_one(
+        &self,
+        epoch: &Epoch,
+        number: PageNumber,
+        image: Image,
+    ) -> Result<Page, VfsError> {
         match image {
             Image::InMemory(page) => Ok(page),
             Image::Spilled(slot) => {
@@ -236,13 +250,18 @@ impl DatabaseInner {
                 });
                 read.map(|_| page)
             }
+            Image::Patched(base, patches) => self.read_patched(epoch, number, (&base, &patches)),
         }
     }
 
     /// Page 1 as of frame `max_frame`, or of the horizon if that is later.
     pub(crate) fn page_one(&self, epoch: &Epoch, max_frame: u32) -> Result<Page, VfsError> {
         let image = epoch.frames.newest_image(PageNumber(1), max_frame);
-        self.load_one(PageNumber(1), image.map_err(|fault| self.ended(fault))?)
+        self.load_one(
+            epoch,
+            PageNumber(1),
+            image.map_err(|fault| self.ended(fault))?,
+        )
     }
 
     /// The error for a frame store that could not return frames of its own history.
@@ -322,8 +341,8 @@ impl Database {
         lock(&self.inner.history).committed.max_frame()
     }
 
-    /// The memory that the page images of the WAL take, in bytes, uncommitted ones included. Images
-    /// that were captured are shared and so counted once.
+    /// The memory that the images and patches of the WAL take, in bytes, uncommitted ones included.
+    /// Images that were captured are shared and so counted once.
     pub fn wal_bytes(&self) -> u64 {
         self.inner.epoch().frames.resident_bytes()
     }

@@ -10,6 +10,7 @@ use crate::header::CommitPoint;
 use crate::page::PageNumber;
 use crate::page_sums::{SumBlock, block_of, pages_of_block};
 use crate::past_state::PastState;
+use crate::unverified::WRONG_PAGE_CHECKSUM;
 
 impl Database {
     /// The digest of the database as of the commit `at`. It reads only the checksums near the pages
@@ -150,8 +151,9 @@ impl DatabaseInner {
     /// A corrupt checksum must never enter a digest in the log, which no copy would match. So
     /// without a verified block, the page has to confirm its checksum.
     fn file_checksum(&self, block: Option<&SumBlock>, number: PageNumber) -> Result<u32, VfsError> {
-        if let Some(block) = block {
-            return Ok(block.checksum(number));
+        let stored = block.map(|block| block.checksum(number));
+        if let Some(checksum) = stored.filter(|it| *it != WRONG_PAGE_CHECKSUM) {
+            return Ok(checksum);
         }
         let mut page = vec![0; self.page_size.as_usize()];
         self.read_file_page(number, &mut page)?;

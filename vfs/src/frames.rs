@@ -3,20 +3,25 @@
 //! A frame is a 24-byte header and one page image. Images in memory are immutable and shared:
 //! rewriting a frame replaces its image, so a capture keeps the old one. The frames of a large
 //! transaction are in a [`Spill`], which is read and written without a lock. A checkpointed
-//! frame has no image: it is read from the database file.
+//! frame has no image: it is read from the database file. A [patched] frame is rebuilt from an
+//! earlier one or from the file.
 //!
 //! Of the headers of spilled and checkpointed frames, only page numbers are kept. The other fields
 //! serve recovery, which never runs. SQLite reads whole frames only to recompute their checksums
 //! before a commit (`walRewriteChecksums`). It then gets zeros for spilled images, to avoid reading
 //! them all back from disk.
 
+mod patched;
+
 use std::collections::HashMap;
 
 use crate::page::{Page, PageNumber, PageSize};
+use crate::patch::Patch;
 use crate::spill::{Slot, Spill, SpilledFrame};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::{read_lock, write_lock};
+use patched::{PatchMemory, Patched};
 
 /// The bytes before the first frame (walformat.html, section 3.1).
 const WAL_HEADER_BYTES: usize = 32;
@@ -57,20 +62,25 @@ pub(crate) enum Image {
     Spilled(Slot),
     /// The page is in the database file.
     Checkpointed,
+    /// An image of one of the other kinds, and the patches after it, oldest first.
+    Patched(Box<Image>, Vec<Patch>),
 }
 
 /// Where SQLite has to read an image that is not in memory.
 pub(crate) enum Elsewhere {
     Spill(Slot),
     File(PageNumber),
+    Patched(NewestFrame, Image, Vec<Patch>),
 }
 
 struct Frame {
     header: FrameHeader,
-    /// None only between the two writes that make a frame, and after pruning.
+    /// None between the two writes that make a frame, after pruning, and while a patched frame has
+    /// no cached image.
     page: Option<Page>,
-    /// The CRC-32 of the image, if SQLite has written it.
+    /// The CRC-32 of the image, if SQLite has written it or a patch has brought it.
     checksum: Option<u32>,
+    patched: Option<Patched>,
 }
 
 fn number_in(header: &FrameHeader) -> PageNumber {
@@ -137,6 +147,7 @@ pub(crate) struct Frames {
     pruned: Pruned,
     /// The index of each page's newest frame in memory at or below the horizon.
     newest_at_horizon: HashMap<PageNumber, usize>,
+    patches: PatchMemory,
 }
 
 impl Frames {
@@ -149,6 +160,7 @@ impl Frames {
             checkpointed: 0,
             pruned: Pruned::default(),
             newest_at_horizon: HashMap::new(),
+            patches: PatchMemory::default(),
         }
     }
 
@@ -161,6 +173,12 @@ impl Frames {
             length >= self.pruned.horizon as usize,
             "the WAL is truncated below its horizon"
         );
+        for (first, extent) in &self.extents {
+            if let Extent::InMemory(frames) = extent {
+                let removed = frames.iter().skip(length.saturating_sub(*first));
+                removed.for_each(|frame| self.patches.remove(frame));
+            }
+        }
         let kept = self.extents.partition_point(|(first, _)| *first < length);
         self.extents.truncate(kept);
         match self.extents.last_mut() {
@@ -201,7 +219,17 @@ impl Frames {
 
     fn image(&self, index: usize) -> Result<Image, FrameFault> {
         let image = match self.get(index)? {
-            (Extent::InMemory(frames), at) => frames[at].page.clone().map(Image::InMemory),
+            (Extent::InMemory(frames), at) => match &frames[at] {
+                Frame {
+                    page: None,
+                    patched: Some(_),
+                    ..
+                } => {
+                    let (base, patches) = self.chain(index, true)?;
+                    Some(Image::Patched(Box::new(base), patches))
+                }
+                frame => frame.page.clone().map(Image::InMemory),
+            },
             (Extent::Spilled(spill), at) => spill.slot(at).map(Image::Spilled),
             (Extent::Checkpointed(_), _) => Some(Image::Checkpointed),
         };
@@ -234,13 +262,12 @@ impl Frames {
             };
             if let Some(older) = self.newest_at_horizon.insert(number, index)
                 && older >= kept
-                && let Ok((Extent::InMemory(frames), at)) = self.get_mut(older)
+                && self.supersede(older, index, &mut superseded)
             {
-                superseded.extend(frames[at].page.take());
+                self.pruned.dropped += 1;
             }
         }
         self.pruned.horizon = self.pruned.horizon.max(horizon);
-        self.pruned.dropped += superseded.len() as u32;
         superseded
     }
 
@@ -259,8 +286,11 @@ impl Frames {
         for (_, extent) in &self.extents[range.clone()] {
             extent.numbers(0, usize::MAX, &mut numbers);
             if let Extent::InMemory(frames) = extent {
-                let pruned = frames.iter().filter(|frame| frame.page.is_none());
-                self.pruned.dropped -= pruned.count() as u32;
+                for frame in frames {
+                    let is_dropped = frame.page.is_none() && frame.patched.is_none();
+                    self.pruned.dropped -= u32::from(is_dropped);
+                    self.patches.remove(frame);
+                }
             }
         }
         let checkpointed = (self.checkpointed, Extent::Checkpointed(numbers));
@@ -268,6 +298,7 @@ impl Frames {
         self.checkpointed = count;
         self.pruned.horizon = self.pruned.horizon.max(count as u32);
         self.newest_at_horizon.retain(|_, index| *index >= count);
+        self.patches.forget_first(count, 0);
         Released { _extents }
     }
 
@@ -281,6 +312,16 @@ impl Frames {
         }
         self.length -= count;
         self.pruned.horizon -= count as u32;
+        self.patches.forget_first(count, count);
+    }
+
+    /// The number of frames that have an image or a patch in memory.
+    fn resident_frames(&self) -> usize {
+        let in_memory = self.extents.iter().map(|(_, extent)| match extent {
+            Extent::InMemory(frames) => frames.len(),
+            Extent::Spilled(_) | Extent::Checkpointed(_) => 0,
+        });
+        in_memory.sum::<usize>() - self.pruned.dropped as usize
     }
 
     fn push(&mut self, frame: Frame) {
@@ -384,13 +425,21 @@ impl FrameStore {
         }
         let at = (at + in_header) - FRAME_HEADER_BYTES;
         match frames.get(index)? {
-            (Extent::InMemory(extent), within) => {
+            (Extent::InMemory(extent), within)
+                if extent[within].page.is_some() || extent[within].patched.is_none() =>
+            {
                 let page = extent[within].page.as_ref();
                 let page = page.ok_or_else(|| frames.absence(index))?;
                 tail.copy_from_slice(page.get(at..at + tail.len()).ok_or(FrameFault::Shape)?);
             }
             _ if (at, tail.len()) != (0, self.page_bytes) => return Err(FrameFault::Shape),
             _ if in_header > 0 => tail.fill(0),
+            (Extent::InMemory(extent), at) => {
+                let (number, frame) = (number_in(&extent[at].header), index as u32 + 1);
+                let (base, patches) = frames.chain(index, true)?;
+                let frame = NewestFrame { number, frame };
+                return Ok(Some(Elsewhere::Patched(frame, base, patches)));
+            }
             (Extent::Spilled(spill), at) => return Ok(spill.slot(at).map(Elsewhere::Spill)),
             (Extent::Checkpointed(numbers), at) => return Ok(Some(Elsewhere::File(numbers[at]))),
         }
@@ -444,6 +493,7 @@ impl FrameStore {
                 header,
                 page: None,
                 checksum: None,
+                patched: None,
             });
         }
         let [_, _, _, _, a, b, c, d, ..] = header;
@@ -535,6 +585,7 @@ impl FrameStore {
                 header: header_of(*number),
                 page: Some(page.clone()),
                 checksum: None,
+                patched: None,
             });
         }
         Ok(())
@@ -574,6 +625,11 @@ impl FrameStore {
             images.push((entry.number, frames.image(entry.frame as usize - 1)?));
         }
         Ok(images)
+    }
+
+    /// The image of one frame.
+    pub(crate) fn image(&self, frame: u32) -> Result<Image, FrameFault> {
+        self.read_frames()?.image(frame as usize - 1)
     }
 
     /// The CRC-32 of a frame's image; `None` if it has been checkpointed.
@@ -619,14 +675,10 @@ impl FrameStore {
         read_lock(&self.frames).length
     }
 
-    /// The page images that this store holds in memory, in bytes.
+    /// The page images and patches that this store holds in memory, in bytes.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let frames = read_lock(&self.frames);
-        let in_memory = frames.extents.iter().map(|(_, extent)| match extent {
-            Extent::InMemory(frames) => frames.len(),
-            Extent::Spilled(_) | Extent::Checkpointed(_) => 0,
-        });
-        ((in_memory.sum::<usize>() - frames.pruned.dropped as usize) * self.page_bytes) as u64
+        (frames.patches).bytes_of(frames.resident_frames(), self.page_bytes)
     }
 
     /// Splits an offset in the WAL file into a frame (from 0) and an offset within it.

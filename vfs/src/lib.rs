@@ -5,7 +5,8 @@
 //! replicates and maintains that WAL:
 //!
 //! - [`Database::take_capture`] extracts a transaction's changes as page images, and
-//!   [`Database::apply`] appends them on another replica.
+//!   [`Database::apply`] appends them on another replica. That can also be given [`Patch`]es, and
+//!   then rebuilds their pages only when they are read or checkpointed.
 //! - [`Database::roll_back`] discards transactions whose replication has failed.
 //! - [`Database::begin_backfill`] starts a checkpoint, which copies final commits into the database
 //!   file and frees their memory. [`Database::restart_carrying_over`] then removes their frames.
@@ -45,7 +46,7 @@
 //!
 //! # Terms
 //!
-//! - A *frame* is one page image in the WAL, numbered from 1.
+//! - A *frame* is one page image or patch in the WAL, numbered from 1.
 //! - A commit is *final* once Raft has committed it, so that it can never be rolled back.
 //! - A *backfill*, as in SQLite's `nBackfill`, is a checkpoint.
 //! - An *epoch* is the time between two rollbacks. A file handle is valid for one epoch.
@@ -109,8 +110,10 @@ mod page_pool;
 mod page_set;
 mod page_sums;
 mod past_state;
+mod patch;
 mod pin;
 mod prune;
+mod rebuild;
 mod recent_pages;
 mod registration;
 mod removal;
@@ -122,6 +125,7 @@ mod spill;
 mod sync;
 mod temporary;
 mod unnamed_file;
+mod unverified;
 mod vfs_state;
 mod view;
 mod wal_handle;
@@ -157,6 +161,7 @@ pub use page_buffer::PageBuffer;
 pub use page_set::PageSet;
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};
 pub use past_state::PastState;
+pub use patch::Patch;
 pub use pin::Pin;
 pub use prune::Retention;
 pub use registration::Vfs;

@@ -38,12 +38,32 @@ pub enum Reach {
     Disk,
 }
 
+/// A page that is to be written, with the checksum that it should have.
+pub(crate) struct PageWrite {
+    pub(crate) number: PageNumber,
+    pub(crate) page: Page,
+    pub(crate) checksum: u32,
+    /// Whether it has that checksum.
+    pub(crate) is_verified: bool,
+}
+
+impl PageWrite {
+    pub(crate) fn new(number: PageNumber, page: Page) -> PageWrite {
+        PageWrite {
+            number,
+            checksum: crc32fast::hash(&page),
+            page,
+            is_verified: true,
+        }
+    }
+}
+
 /// The open file of one database, with its page checksums. Reads and writes go through the page
 /// cache, so that a reader sees a checkpoint's pages before they are durable.
 ///
 /// A page that fails its checksum is never returned. After a power loss during a checkpoint, some
-/// of its pages may fail theirs. The log has them all, so replay puts them into the WAL, they are
-/// not read from the file, and the next checkpoint rewrites them with their checksums.
+/// of its pages may fail theirs. Replay puts their images or patches into the WAL, which hide the
+/// torn bytes, and the next checkpoint rewrites them with their checksums.
 pub(crate) struct MainFile {
     file: File,
     path: PathBuf,
@@ -169,12 +189,41 @@ impl MainFile {
         let block = self.read_checksums(block_of(number))?;
         match self.sums.trusted(&block, number) == Some(crc32fast::hash(into)) {
             true => Ok(count),
-            false => Err(VfsError::DamagedPage {
-                path: self.path.clone(),
-                page: number,
-                offset,
-            }),
+            false => Err(self.corruption(number)),
         }
+    }
+
+    /// The error for a page that fails its checksum.
+    pub(crate) fn corruption(&self, number: PageNumber) -> VfsError {
+        VfsError::DamagedPage {
+            path: self.path.clone(),
+            page: number,
+            offset: self.offset_of(number),
+        }
+    }
+
+    /// Reads a page without verifying it, as the base of patches. One that the disk cannot read is
+    /// zeros, so that the result counts as corrupt and can be rewritten.
+    pub(crate) fn read_base(&self, number: PageNumber, into: &mut [u8]) -> Result<(), VfsError> {
+        let read = disk_wait::read(&self.file, self.offset_of(number), into, into.len() as u64);
+        self.pool.note_recent((self.number, number));
+        match read.map_err(|source| VfsError::io("read", &self.path, source)) {
+            Err(error) if is_corruption(&error) => into.fill(0),
+            read => drop(read?),
+        }
+        Ok(())
+    }
+
+    /// A verified page, if it is within reach. Its checksum must have been read recently.
+    pub(crate) fn checked_page(&self, number: PageNumber, reach: Reach) -> Option<Page> {
+        if let Some(pooled) = self.pool.find((self.number, number), self.page_size) {
+            return Some(Page::from(pooled.content()));
+        }
+        let page = self.unchecked_page(number, reach)?;
+        let block = self.sums.read_block(block_of(number)).ok()?;
+        let is_intact = !self.sums.has_changed(block_of(number), &block)
+            && self.sums.trusted(&block, number) == Some(crc32fast::hash(&page));
+        (is_intact || mutation!(BaseNotChecked)).then_some(page)
     }
 
     /// Reads a block of checksums. If it has been changed from outside, it is rebuilt from
@@ -251,26 +300,31 @@ impl MainFile {
     }
 
     /// Writes pages and their checksums into the page cache. Ascending page numbers are fastest.
-    pub(crate) fn write_pages(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
-        let groups = pages.chunk_by(|a, b| a.0 < b.0 && block_of(a.0) == block_of(b.0));
+    pub(crate) fn write_pages(&self, pages: &[PageWrite]) -> Result<(), VfsError> {
+        let groups =
+            pages.chunk_by(|a, b| a.number < b.number && block_of(a.number) == block_of(b.number));
         let mut groups = groups.flat_map(|group| group.chunks(GROUP_PAGES_MAX));
         groups.try_for_each(|group| self.write_group(group))
     }
 
     /// Writes pages whose checksums are near each other.
-    fn write_group(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
+    fn write_group(&self, pages: &[PageWrite]) -> Result<(), VfsError> {
         let _replacing = lock(&self.replacing);
-        let block = self.read_checksums(block_of(pages[0].0))?;
-        let mut written = 0;
-        let result = pages.iter().try_for_each(|(number, page)| {
+        let block = self.read_checksums(block_of(pages[0].number))?;
+        let mut written = Vec::with_capacity(pages.len());
+        let result = pages.iter().try_for_each(|it| {
             // If the write fails, a later read from the file reports the bad page.
-            let result = self.file.write_all_at(page, self.offset_of(*number));
-            (self.pool).update((self.number, *number), self.page_size, page);
-            written += usize::from(result.is_ok());
-            result
+            let result = self.file.write_all_at(&it.page, self.offset_of(it.number));
+            let key = (self.number, it.number);
+            self.pool.note_recent(key);
+            match it.is_verified {
+                true => self.pool.update(key, self.page_size, &it.page),
+                false => self.pool.forget(key, self.page_size),
+            }
+            result.map(|()| written.push((it.number, it.checksum)))
         });
         // The pages before a failed one must be valid too.
-        let sums_result = self.sums.write(block, &pages[..written], self.page_count());
+        let sums_result = self.sums.write(block, &written, self.page_count());
         result.map_err(|source| VfsError::io("write", &self.path, source))?;
         sums_result
     }
@@ -282,6 +336,7 @@ impl MainFile {
         page: &[u8],
     ) -> Result<(), VfsError> {
         let written = self.file.write_all_at(page, self.offset_of(number));
+        self.pool.forget((self.number, number), self.page_size);
         written.map_err(|source| VfsError::io("write", &self.path, source))
     }
 
@@ -294,7 +349,7 @@ impl MainFile {
         let end = self.offset_of(number) + page.len() as u64;
         self.bytes.fetch_max(end, Ordering::AcqRel);
         self.sums
-            .write(block, &[(number, Page::from(page))], self.page_count())
+            .write(block, &[(number, crc32fast::hash(page))], self.page_count())
     }
 
     /// Whether its path has come to name another file, or none.
@@ -410,11 +465,9 @@ mod tests {
         MainFile::open(directory, "app", Some(page_size), pool).unwrap()
     }
 
-    fn filled(number: u32) -> (PageNumber, Page) {
-        (
-            PageNumber(number),
-            Page::from(&[number as u8 | 1; 4096][..]),
-        )
+    fn filled(number: u32) -> PageWrite {
+        let page = Page::from(&[number as u8 | 1; 4096][..]);
+        PageWrite::new(PageNumber(number), page)
     }
 
     #[test]

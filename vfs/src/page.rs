@@ -124,6 +124,15 @@ impl Page {
         }
         page
     }
+
+    /// A copy that `edit` has changed.
+    pub(crate) fn edited(&self, edit: impl FnOnce(&mut [u8])) -> Page {
+        let mut page = Page::from(&self[..]);
+        if let Some(unshared) = Arc::get_mut(&mut page.0) {
+            edit(unshared);
+        }
+        page
+    }
 }
 
 impl From<&[u8]> for Page {

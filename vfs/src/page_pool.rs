@@ -101,6 +101,12 @@ impl PagePool {
         (&self.recently_read[slot], (hash >> 16) as u32 | 1)
     }
 
+    /// Records that a page was just read or written, so that the kernel caches it.
+    pub(crate) fn note_recent(&self, page: (u64, PageNumber)) {
+        let (slot, mark) = self.recent_mark(page);
+        slot.store(mark, Ordering::Relaxed);
+    }
+
     /// Whether a page was read recently, even if it has since been evicted from this cache.
     pub(crate) fn was_read_recently(&self, page: (u64, PageNumber)) -> bool {
         let (slot, mark) = self.recent_mark(page);
@@ -150,8 +156,7 @@ impl PagePool {
         let reused = evicted.and_then(|mut evicted| evicted.is_free(size).then_some(evicted));
         let mut found = reused.unwrap_or_else(|| PooledPage::new(size));
         let count = read(found.unshared().unwrap_or_default())?;
-        let (slot, mark) = self.recent_mark(page);
-        slot.store(mark, Ordering::Relaxed);
+        self.note_recent(page);
         if let Some(cache_slot) = cache_slot.filter(|_| count == size.as_usize()) {
             let mut cache_slot = lock(cache_slot);
             if cache_slot.version == version {
@@ -173,6 +178,15 @@ impl PagePool {
                     None => cache_slot.holds = None,
                 }
             }
+        }
+    }
+
+    /// Evicts a page that was overwritten with unverified bytes.
+    pub(crate) fn forget(&self, page: (u64, PageNumber), size: PageSize) {
+        if let Some(cache_slot) = self.cache_slot(page, size) {
+            let mut cache_slot = lock(cache_slot);
+            cache_slot.version += 1;
+            cache_slot.holds.take_if(|(held, _)| *held == page);
         }
     }
 

@@ -19,7 +19,7 @@ use crc32fast::Hasher;
 
 use crate::content_digest::ContentDigest;
 use crate::error::VfsError;
-use crate::page::{Page, PageNumber, PageSize};
+use crate::page::{PageNumber, PageSize};
 use crate::sync::Mutex;
 use crate::{disk_wait, lock};
 
@@ -251,15 +251,14 @@ impl PageSums {
     pub(crate) fn write(
         &self,
         mut block: SumBlock,
-        pages: &[(PageNumber, Page)],
+        checksums: &[(PageNumber, u32)],
         page_count: u32,
     ) -> Result<(), VfsError> {
-        let (Some((first, _)), Some((last, _))) = (pages.first(), pages.last()) else {
+        let (Some((first, _)), Some((last, _))) = (checksums.first(), checksums.last()) else {
             return Ok(());
         };
         let index = block_of(*first);
-        let checksums = pages.iter().map(|(at, page)| (*at, crc32fast::hash(page)));
-        let summary = self.change(index, &mut block, checksums);
+        let summary = self.change(index, &mut block, checksums.iter().copied());
         self.store(&block, *first..=*last)?;
         // A checkpoint appends pages in order, and records the new size only at its end.
         let page_count = page_count.max(last.0);

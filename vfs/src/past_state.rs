@@ -98,7 +98,8 @@ impl Database {
         let mut from_file = vec![0; inner.page_size.as_usize()];
         for batch in in_wal.chunks(READ_PAGES_BATCH) {
             let images = past.epoch.frames.images(batch);
-            for (number, page) in inner.load(images.map_err(|fault| inner.ended(fault))?)? {
+            let images = images.map_err(|fault| inner.ended(fault))?;
+            for (number, page) in inner.load(&past.epoch, images)? {
                 self.read_file_pages(next_number..number.0, &mut from_file, each)?;
                 each(number, &page);
                 next_number = number.0 + 1;

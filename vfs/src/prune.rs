@@ -2,7 +2,8 @@
 //! number of distinct pages and checkpoints can be rare.
 //!
 //! The *horizon* is a commit. A frame's image is dropped only if a newer frame at or below the
-//! horizon holds the same page. Frame numbers, frame headers and the wal-index do not change.
+//! horizon holds the same page. If that frame is a patch, the older one is first merged into it.
+//! Frame numbers, frame headers and the wal-index do not change.
 //!
 //! # Why no dropped image is needed
 //!
@@ -36,6 +37,8 @@ pub struct Retention {
     pub horizon: u64,
     /// The number of frames that are checkpointed or pruned.
     pub released_frames: u64,
+    /// How much less memory the other frames need than whole pages, because they are patches.
+    pub saved_bytes: u64,
 }
 
 impl Database {
@@ -77,6 +80,12 @@ impl Database {
         Retention {
             horizon: history.total_frames(horizon),
             released_frames: history.total_frames(epoch.live.index.backfilled() + dropped),
+            saved_bytes: epoch.frames.saved_bytes(),
         }
+    }
+
+    /// From now on, images of patched pages are cached only while the WAL takes at most `bytes`.
+    pub fn limit_cached_images(&self, bytes: u64) {
+        self.inner.epoch().frames.limit_cache(bytes);
     }
 }

@@ -9,10 +9,12 @@ use std::collections::BTreeSet;
 use crate::content_digest::ContentDigest;
 use crate::database::Database;
 use crate::error::VfsError;
-use crate::frames::NewestFrame;
+use crate::frames::{Image, NewestFrame};
 use crate::header::CommitPoint;
 use crate::page::PageNumber;
 use crate::page_sums::{PageSums, block_of};
+use crate::past_state::PastState;
+use crate::unverified::WRONG_PAGE_CHECKSUM;
 
 const ATTRIBUTE: &str = "user.ringlite.recent";
 /// So many fit into an inode of ext4, and need no block of their own.
@@ -21,6 +23,10 @@ const PAGES_MAX: usize = 12;
 const OTHER_VERSIONS_MIN: usize = 2;
 /// The most pages that are read to confirm a suspicion.
 const SAMPLE_PAGES_MAX: u32 = 1_024;
+/// The most patched pages that are rebuilt in every check, which blocks the event loop.
+const PATCHED_PAGES_MAX: usize = 64;
+/// Fewer patched pages with bad bases may just be corrupt, even if they are all that there are.
+const OTHER_BASES_MIN: usize = 8;
 /// That of CRC-32, with its bits reversed.
 const CRC_POLYNOMIAL: u32 = 0xedb8_8320;
 /// The first byte of each kind of B-tree page (fileformat2.html, section 1.6), and that of page 1.
@@ -28,7 +34,7 @@ const PAGE_TYPES: [u8; 5] = [2, 5, 10, 13, b'S'];
 
 impl Database {
     /// Like [`Database::content_digest`], but it also fails with [`VfsError::DamagedPage`] if the
-    /// file has other versions of the pages that were changed last.
+    /// file has other versions of the pages that were changed last, or of those with patches.
     pub fn checked_digest(&self, at: &CommitPoint) -> Result<ContentDigest, VfsError> {
         let past = self.past_state(at)?;
         let (file, page_count) = (&self.inner.file, past.page_count());
@@ -52,7 +58,39 @@ impl Database {
             let mut errors = numbers.into_iter().filter_map(other_version);
             errors.nth(OTHER_VERSIONS_MIN - 1).map_or(Ok(()), Err)?;
         }
+        self.check_bases(&past)?;
         self.content_digest(at)
+    }
+
+    /// The digest has the checksums that patched pages should have, whatever their bases are. So
+    /// this rebuilds a sample of them.
+    fn check_bases(&self, past: &PastState) -> Result<(), VfsError> {
+        let (inner, mut patched) = (&*self.inner, Vec::new());
+        for frame in past.in_wal(1..u32::MAX) {
+            let patches = past.epoch().frames.patches_on_file(*frame);
+            let patches = patches.map_err(|fault| inner.ended(fault))?;
+            patched.extend(patches.map(|patches| (frame.number, patches)));
+        }
+        let step = patched.len().div_ceil(PATCHED_PAGES_MAX).max(1);
+        let (mut stored, mut other_versions) = (vec![0; self.page_size().as_usize()], 0);
+        for (number, patches) in patched.iter().step_by(step) {
+            let rebuilt = inner.rebuild(*number, &Image::Checkpointed, patches)?;
+            if rebuilt.is_verified {
+                continue;
+            }
+            let block = inner.file.sums().read_verified(block_of(*number));
+            let is_marked = block.is_some_and(|it| it.checksum(*number) == WRONG_PAGE_CHECKSUM);
+            // A base that has its own checksum is certainly not corrupt.
+            let is_intact = inner.file.read_page(*number, &mut stored).is_ok();
+            let is_flipped = has_one_wrong_bit(&rebuilt.page, rebuilt.checksum);
+            other_versions +=
+                usize::from(looks_like_page(&stored, past.page_count()) && !is_flipped);
+            let are_most = 2 * other_versions > patched.len().div_ceil(step);
+            if is_marked || is_intact || other_versions >= OTHER_BASES_MIN && are_most {
+                return Err(inner.file.corruption(*number));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -77,9 +115,8 @@ fn has_one_wrong_bit(page: &[u8], checksum: u32) -> bool {
 }
 
 impl PageSums {
-    /// Records the pages of a checkpoint that has written them all.
-    pub(crate) fn note_recent_pages(&self, written: &[NewestFrame]) {
-        let mut written = written.to_vec();
+    /// Records the verified pages of a checkpoint that has written them all.
+    pub(crate) fn note_recent_pages(&self, mut written: Vec<NewestFrame>) {
         written.sort_unstable_by_key(|it| std::cmp::Reverse(it.frame));
         let mut numbers = Vec::from_iter(written.iter().take(PAGES_MAX).map(|it| it.number.0));
         for earlier in self.recent_pages() {

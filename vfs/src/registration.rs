@@ -50,6 +50,7 @@ impl Vfs {
                 corrupt: Mutex::new(Vec::new()),
                 pages,
                 growth_limit: Mutex::new(None),
+                reach_of_bases: Mutex::new(None),
                 raw: RawVfs::new(raw),
             }
         });

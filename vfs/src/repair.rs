@@ -1,23 +1,28 @@
 //! Repairs corrupt pages of a database file with the images of another replica.
 //!
-//! Which image is correct? The file has each page as of the last checkpoint, and as long as no
-//! later frame holds that page, it is the same in every later state. Another replica's state at
-//! some entry therefore has the correct image, provided that the entry is not older than the check,
-//! that it has been applied here by the time of the repair, and that still no frame holds the page.
-//! A page that a frame does hold is rewritten by the next checkpoint. The page cannot be written in
-//! between, because checkpoints stop at a pin.
+//! Which bytes are correct? The file has each page as of the last checkpoint, and a byte that no
+//! later frame overwrites is the same in every later state. Another replica's state at some entry
+//! therefore has the correct value, provided that the entry is not older than the check, that it
+//! has been applied here by the time of the repair, and that still no frame overwrites the byte.
+//! Checkpoints stop at a pin, so they do not pass that entry.
+//!
+//! A repair writes only those bytes: all of a page without frames, none if a frame has a whole
+//! image, and otherwise those that no patch covers. The file thus gets nothing of later entries.
 //!
 //! The same holds for an intact page of a wrong file, such as an older copy.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
 use crate::database::Database;
 use crate::error::VfsError;
-use crate::frames::{FrameFault, NewestFrame};
+use crate::frames::{FrameFault, Image};
+use crate::header::CommitPoint;
 use crate::lock;
-use crate::main_file::{self, MainFile};
-use crate::page::PageNumber;
+use crate::main_file;
+use crate::page::{Page, PageNumber};
+use crate::patch::Patch;
 use crate::pin::Pin;
 
 /// The corrupt pages in a part of a database file, and the means to repair them: see
@@ -26,16 +31,14 @@ use crate::pin::Pin;
 pub struct FileCheck {
     /// Keeps checkpoints from writing pages that have no frame yet.
     pin: Pin,
-    /// The last frame that was checkpointed at the time of the check.
-    backfilled: u32,
     damaged: Vec<PageNumber>,
     next: u32,
 }
 
 impl Pin {
     /// Reads the pages `numbers` of the file, up to the size of the database at the pinned commit,
-    /// and finds up to `damaged_max` that are corrupt or unreadable. Pages with a newer image in
-    /// the WAL are skipped. This blocks.
+    /// and finds up to `damaged_max` that are corrupt or unreadable. Pages with a whole image in
+    /// the WAL are skipped, and those with patches are verified with them. This blocks.
     ///
     /// Fails with [`VfsError::Removed`] or an IO error.
     pub fn check_file(
@@ -70,24 +73,25 @@ impl Pin {
         let database = self.database.clone();
         let mut check = FileCheck {
             pin: self,
-            backfilled: database.backfilled_frames(),
             damaged: Vec::new(),
             next: numbers.start.max(1),
         };
-        let changed = check.changed_since()?;
+        let pending = database.pending(|number| numbers.contains(&number.0))?;
         let mut page = vec![0; database.page_size().as_usize()];
         while check.next < numbers.end.min(page_count.saturating_add(1))
             && check.damaged.len() < damaged_max
         {
             let number = PageNumber(check.next);
             check.next += 1;
-            if has(&changed, number) {
-                continue;
-            }
-            match database.inner.file.read_page(number, &mut page) {
-                Err(error) if main_file::is_corruption(&error) => check.damaged.push(number),
-                Ok(_) if !is_right(number, &page) => check.damaged.push(number),
-                read => drop(read?),
+            let is_intact = match pending.get(&number) {
+                Some(pending) => database.is_intact_with(number, pending)?,
+                None => match database.inner.file.read_page(number, &mut page) {
+                    Err(error) if main_file::is_corruption(&error) => false,
+                    read => read.map(|_| is_right(number, &page))?,
+                },
+            };
+            if !is_intact {
+                check.damaged.push(number);
             }
         }
         if check.next > page_count {
@@ -104,20 +108,39 @@ impl Database {
         self.inner.clear_corruption();
     }
 
-    /// Whether the page at this offset of the file is corrupt or unreadable. Unless it has an image
-    /// in the WAL, that is recorded as if a statement had read it. This blocks.
+    /// Whether the page at this offset of the file is corrupt or unreadable, and the WAL does not
+    /// make up for that. It is then recorded as if a statement had read it. This blocks.
     pub fn is_corrupt_at(&self, offset: u64) -> bool {
         let mut page = vec![0; self.page_size().as_usize()];
         let Ok(number) = u32::try_from(offset / page.len() as u64 + 1).map(PageNumber) else {
             return false;
         };
-        let is_corrupt = self.inner.file.read_page(number, &mut page).is_err();
-        if is_corrupt
-            && (self.changed_since(self.backfilled_frames())).is_ok_and(|it| !has(&it, number))
-        {
-            drop(self.inner.read_file_page(number, &mut page));
+        if self.inner.file.read_page(number, &mut page).is_ok() {
+            return false;
         }
-        is_corrupt
+        let pending = self.pending(|it| it == number).unwrap_or_default();
+        let is_hidden = |pending| self.is_intact_with(number, pending).unwrap_or(false);
+        // The second read succeeds if a checkpoint has rewritten the page meanwhile.
+        !pending.get(&number).is_some_and(is_hidden)
+            && self.inner.read_file_page(number, &mut page).is_err()
+    }
+
+    /// For a file with parts of lost commits: where patches do not match an intact page of the
+    /// file, that page replaces them, in a new commit. Returns that commit, if there was one.
+    ///
+    /// Fails like [`Database::apply`], or with an IO error.
+    pub fn prefer_file_to_patches(&self) -> Result<Option<CommitPoint>, VfsError> {
+        let (page_count, mut pages) = (self.commit_point().page_count(), Vec::new());
+        let mut page = vec![0; self.page_size().as_usize()];
+        for (number, pending) in self.pending(|number| number.0 <= page_count)? {
+            if !self.is_intact_with(number, &pending)?
+                && self.inner.file.read_page(number, &mut page).is_ok()
+            {
+                pages.push((number, Page::from(&page[..])));
+            }
+        }
+        let commit = (!pages.is_empty()).then(|| self.apply(&pages, page_count));
+        commit.transpose()
     }
 
     /// Whether the file was deleted, moved or replaced while the database is open. This blocks.
@@ -183,12 +206,11 @@ impl FileCheck {
         &self.damaged
     }
 
-    /// Records the corruption as a statement would that reads these pages. This blocks.
+    /// Records the corruption as a statement would that reads these pages.
     pub fn report(&self) {
         let inner = &*self.pin.database.inner;
-        let mut page = vec![0; inner.page_size.as_usize()];
         for number in &self.damaged {
-            drop(inner.read_file_page(*number, &mut page));
+            inner.record_corruption(*number, &inner.file.corruption(*number));
         }
     }
 
@@ -198,7 +220,7 @@ impl FileCheck {
     }
 
     /// Durably rewrites corrupt pages, and returns how many. It skips those of `pages` that were
-    /// not found corrupt, or that have an image in the WAL by now. This blocks.
+    /// not found corrupt, or that have a whole image in the WAL by now. This blocks.
     ///
     /// The caller guarantees that the images are from the database's state at one entry, that this
     /// state includes the pinned commit, and that the entry has been applied here.
@@ -217,59 +239,104 @@ impl FileCheck {
         }
         // The content digest is computed from the checksums. One that became durable before its
         // page could make a wrong file pass its check after a power loss.
-        let written = self.write_and_sync(pages, MainFile::write_unconfirmed)?;
-        Ok(self.write_and_sync(&written, MainFile::confirm)?.len())
+        let written = self.write_and_sync(pages, |number, page, patches| {
+            let mut page = page.to_vec();
+            if !patches.is_empty() {
+                let mut stored = vec![0; page.len()];
+                inner.file.read_base(number, &mut stored)?;
+                for range in patches.iter().flat_map(Patch::covered) {
+                    page[range.clone()].copy_from_slice(&stored[range]);
+                }
+            }
+            inner.file.write_unconfirmed(number, &page)
+        })?;
+        // A page with patches gets its checksum from the next checkpoint.
+        let written = self.write_and_sync(&written, |number, page, patches| match patches {
+            [] => inner.file.confirm(number, page),
+            _ => Ok(()),
+        })?;
+        let mut unverified = lock(&inner.unverified);
+        (written.iter()).for_each(|(number, _)| unverified.note(*number, true));
+        Ok(written.len())
     }
 
-    /// Calls `write` for the pages that still need a repair, and returns those.
+    /// Calls `write` for the pages that still need a repair, with their pending patches, and
+    /// returns those pages.
     fn write_and_sync<'a>(
         &self,
         pages: &[(PageNumber, &'a [u8])],
-        write: fn(&MainFile, PageNumber, &[u8]) -> Result<(), VfsError>,
+        write: impl Fn(PageNumber, &[u8], &[Patch]) -> Result<(), VfsError>,
     ) -> Result<Vec<(PageNumber, &'a [u8])>, VfsError> {
-        let inner = &*self.pin.database.inner;
+        let (database, mut written) = (&self.pin.database, Vec::new());
+        let rewriting = lock(&database.inner.rewriting);
         // Once the database is closed, another handle may own its file.
-        let maintenance = lock(&inner.maintenance);
-        let changed = self.changed_since()?;
-        let mut pages = pages.to_vec();
-        pages.retain(|(number, _)| self.damaged.contains(number) && !has(&changed, *number));
-        for (number, page) in &pages {
-            write(&inner.file, *number, page)?;
+        let maintenance = lock(&database.inner.maintenance);
+        let is_damaged = |number| self.damaged.binary_search(&number).is_ok();
+        let pending = database.pending(is_damaged)?;
+        for &(number, page) in pages.iter().filter(|(number, _)| is_damaged(*number)) {
+            match pending.get(&number) {
+                Some(Pending::Whole) => continue,
+                Some(Pending::Patches(patches)) => write(number, page, patches)?,
+                None => write(number, page, &[])?,
+            }
+            written.push((number, page));
         }
-        drop(maintenance);
-        inner.file.sync()?;
-        Ok(pages)
-    }
-
-    /// The pages that have an image that was not yet checkpointed at the time of the check.
-    fn changed_since(&self) -> Result<Vec<NewestFrame>, VfsError> {
-        self.pin.database.changed_since(self.backfilled)
+        drop((maintenance, rewriting));
+        database.inner.file.sync()?;
+        Ok(written)
     }
 }
 
+/// What the WAL has for a page that the file lacks.
+enum Pending {
+    /// An image, and possibly patches after it.
+    Whole,
+    /// Patches for the page in the file, oldest first.
+    Patches(Vec<Patch>),
+}
+
 impl Database {
-    /// The pages that have an image in a frame after `frame`.
-    fn changed_since(&self, frame: u32) -> Result<Vec<NewestFrame>, VfsError> {
+    /// The changes to the wanted pages that are not checkpointed.
+    fn pending(
+        &self,
+        is_wanted: impl Fn(PageNumber) -> bool,
+    ) -> Result<BTreeMap<PageNumber, Pending>, VfsError> {
         let inner = &*self.inner;
         loop {
             let history = lock(&inner.history);
             inner.require_present()?;
             let (epoch, last) = (inner.epoch(), history.committed.max_frame());
+            let first = epoch.live.index.backfilled().min(last) + 1;
             drop(history);
-            match epoch.frames.newest(frame.min(last) + 1, last) {
+            let found = epoch.frames.newest(first, last).and_then(|newest| {
+                let mut found = BTreeMap::new();
+                for frame in newest.into_iter().filter(|frame| is_wanted(frame.number)) {
+                    match epoch.frames.patches_on_file(frame)? {
+                        // It has been checkpointed meanwhile.
+                        Some(patches) if patches.is_empty() => None,
+                        Some(patches) => found.insert(frame.number, Pending::Patches(patches)),
+                        None => found.insert(frame.number, Pending::Whole),
+                    };
+                }
+                Ok(found)
+            });
+            match found {
                 Ok(found) => return Ok(found),
-                // A rollback has moved the frames to the next epoch, or a joint commit was undone.
-                // Retry.
-                Err(FrameFault::Poisoned | FrameFault::Missing) => {}
+                // A rollback has moved the frames to the next epoch, a joint commit was undone, or
+                // the WAL was pruned or restarted. Retry.
+                Err(FrameFault::Poisoned | FrameFault::Missing | FrameFault::Dropped) => {}
                 Err(fault) => unreachable!("committed frames are in the current epoch ({fault:?})"),
             }
         }
     }
-}
 
-fn has(frames: &[NewestFrame], number: PageNumber) -> bool {
-    let found = frames.binary_search_by_key(&number.0, |entry| entry.number.0);
-    found.is_ok()
+    fn is_intact_with(&self, number: PageNumber, pending: &Pending) -> Result<bool, VfsError> {
+        let Pending::Patches(patches) = pending else {
+            return Ok(true);
+        };
+        let rebuilt = self.inner.rebuild(number, &Image::Checkpointed, patches)?;
+        Ok(rebuilt.is_verified)
+    }
 }
 
 impl fmt::Debug for FileCheck {

@@ -35,6 +35,8 @@ impl Database {
         history.roll_back(to, generation);
         inner.changed.store(false, Ordering::Release);
         *current = Arc::new(next);
+        // A repair may have skipped a page because a commit that is now undone had replaced it.
+        lock(&inner.unverified).report_again();
         Ok(())
     }
 }

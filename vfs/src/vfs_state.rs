@@ -8,6 +8,7 @@ use rusqlite::ffi;
 
 use crate::database::DatabaseInner;
 use crate::lock;
+use crate::main_file::Reach;
 use crate::options::VfsOptions;
 use crate::page_pool::PagePool;
 use crate::sync::Mutex;
@@ -23,6 +24,8 @@ pub(crate) struct VfsInner {
     /// The shared cache of recently read database pages.
     pub(crate) pages: Arc<PagePool>,
     pub(crate) growth_limit: Mutex<Option<ActiveLimit>>,
+    /// See [`Vfs::capture_bases`](crate::Vfs::capture_bases).
+    pub(crate) reach_of_bases: Mutex<Option<Reach>>,
     pub(crate) raw: RawVfs,
 }
 

@@ -93,6 +93,17 @@ impl WalHandle {
                 }
                 Err(_) => false,
             },
+            Elsewhere::Patched(at, base, patches) => {
+                match (self.database).read_patched(&self.epoch, at.number, (&base, &patches)) {
+                    Ok(page) => {
+                        into.copy_from_slice(&page);
+                        (self.epoch.frames).cache(at.frame, &patches[patches.len() - 1], &page);
+                        true
+                    }
+                    Err(VfsError::DamagedPage { .. }) => return ffi::SQLITE_IOERR_DATA,
+                    Err(_) => false,
+                }
+            }
         };
         // Checked after the read, because the file may change as soon as the epoch has ended.
         match is_read && !self.epoch.is_dead() {

@@ -8,11 +8,11 @@ mod tests;
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{Page, PageNumber, PageSize};
+use ringlite_vfs::{Page, PageNumber, PageSize, Patch};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::DatabaseId;
-use crate::payload::{self, DatabaseChange, DigestStep, Section};
+use crate::payload::{self, DatabaseChange, DigestStep, PageChange, Section};
 use crate::varint::put_number;
 pub use fields::{DeltaError, require, take_bytes, take_number};
 use operations::{Dictionary, put_page, take_page};
@@ -21,10 +21,12 @@ use operations::{Dictionary, put_page, take_page};
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Added to the logarithm of a section's page size if its digests follow.
 const HAS_DIGESTS: u32 = 32;
+/// Added to it as well if each of its pages has a flag that says whether it is a patch.
+const HAS_PATCHES: u32 = 64;
 
 /// Encodes a payload against the images that `base` returns. `sections` must be the decoded
-/// payload. `None` unless it holds only pages and write records, and a page shares bytes with a
-/// base.
+/// payload. `None` unless it holds only pages and write records, each patch has its base, and a
+/// page shares bytes with a base.
 pub fn encode<'a>(
     payload: &[u8],
     sections: &[Section],
@@ -42,17 +44,18 @@ pub fn encode<'a>(
     let mut uses_any = false;
     for section in sections {
         let change = section.change()?;
-        let pages: Vec<&[u8]> = change.pages.iter().map(|(_, page)| &page[..]).collect();
+        let images = images_of(change, &base)?;
+        let pages: Vec<&[u8]> = images.iter().map(|it| &it.page[..]).collect();
         let page_bytes = pages
             .first()
             .map_or(PageSize::MIN.as_usize(), |at| at.len());
-        let numbers = change.pages.iter().map(|(number, _)| *number);
+        let numbers = images.iter().map(|it| it.number);
         let bases = sized(numbers.map(|at| base(change.database, at)), page_bytes);
         let dictionary = Dictionary {
             bases: &bases,
             page_bytes,
         };
-        let mut is_used = vec![false; pages.len()];
+        let mut is_used: Vec<_> = images.iter().map(|it| it.is_patch).collect();
         for (place, matches) in matching::find(&pages, dictionary).iter().enumerate() {
             put_page(&mut operations, pages[place], matches);
             for found in matches {
@@ -65,20 +68,58 @@ pub fn encode<'a>(
         let is_ahead = matches!(section, Section::PagesAhead(_));
         put_number(&mut out, change.database.0.0);
         put_number(&mut out, change.page_count.into());
-        let size_bits = page_bytes.ilog2() + change.digests.map_or(0, |_| HAS_DIGESTS);
+        let has_patches = !change.patches.is_empty();
+        let size_bits = page_bytes.ilog2()
+            + change.digests.map_or(0, |_| HAS_DIGESTS)
+            + u32::from(has_patches) * HAS_PATCHES;
         put_number(&mut out, flagged(size_bits.into(), is_ahead));
         if let Some(digests) = change.digests {
             digests.put(&mut out);
         }
         put_number(&mut out, pages.len() as u64);
         let mut previous = 0;
-        for ((number, _), is_used) in change.pages.iter().zip(is_used) {
-            let gap = number.0.wrapping_sub(previous);
-            put_number(&mut out, flagged(gap.into(), is_used));
-            previous = number.0;
+        for (image, is_used) in images.iter().zip(is_used) {
+            let gap = image.number.0.wrapping_sub(previous).into();
+            let gap = match has_patches {
+                true => flagged(gap, image.is_patch),
+                false => gap,
+            };
+            put_number(&mut out, flagged(gap, is_used));
+            previous = image.number.0;
         }
     }
     uses_any.then(|| [&out, &operations, records].concat().into())
+}
+
+/// The new image of a page.
+struct NewImage {
+    number: PageNumber,
+    page: Page,
+    /// Whether the payload has it as a patch, which the receiver then computes again.
+    is_patch: bool,
+}
+
+/// The new images of a change's pages; `None` if a patch cannot be reproduced from its base.
+fn images_of<'a>(
+    change: &DatabaseChange,
+    base: impl Fn(DatabaseId, PageNumber) -> Option<&'a Page>,
+) -> Option<Vec<NewImage>> {
+    let image = |(number, changed)| {
+        let (page, is_patch) = match changed {
+            PageChange::Whole(page) => (page, false),
+            PageChange::Patch(patch) => {
+                let base = base(change.database, number)?;
+                let page = patch.apply(base);
+                (page.filter(|it| Patch::between(base, it) == patch)?, true)
+            }
+        };
+        Some(NewImage {
+            number,
+            page,
+            is_patch,
+        })
+    };
+    change.page_changes().map(image).collect()
 }
 
 /// The images of the right size. Any other is of no use as a base.
@@ -94,10 +135,12 @@ fn flagged(number: u64, flag: bool) -> u64 {
     number << 1 | u64::from(flag)
 }
 
-fn take_flagged(from: &mut &[u8]) -> Result<(u32, bool), DeltaError> {
-    let both: u64 = take_number(from)?;
-    let number = u32::try_from(both >> 1).map_err(|_| DeltaError::Malformed)?;
-    Ok((number, both & 1 == 1))
+fn unflagged(both: u64) -> (u64, bool) {
+    (both >> 1, both & 1 == 1)
+}
+
+fn narrow(number: u64) -> Result<u32, DeltaError> {
+    u32::try_from(number).map_err(|_| DeltaError::Malformed)
 }
 
 /// The length of the payload that a delta expands to.
@@ -124,8 +167,15 @@ struct SectionHeader {
     page_size: PageSize,
     is_ahead: bool,
     digests: Option<DigestStep>,
-    /// Each with whether anything is copied from its base.
-    pages: Vec<(PageNumber, bool)>,
+    pages: Vec<PageHeader>,
+}
+
+#[derive(Debug)]
+struct PageHeader {
+    number: PageNumber,
+    /// Whether its base is needed.
+    is_used: bool,
+    is_patch: bool,
 }
 
 impl<'a> Delta<'a> {
@@ -140,12 +190,14 @@ impl<'a> Delta<'a> {
         for _ in 0..take_number::<u16>(from)? {
             let database = DatabaseId(LogIndex(take_number(from)?));
             let page_count = take_number(from)?;
-            let (size_bits, is_ahead) = take_flagged(from)?;
+            let (size_bits, is_ahead) = unflagged(take_number(from)?);
+            let size_bits = narrow(size_bits)?;
             let digests = match size_bits & HAS_DIGESTS {
                 0 => None,
                 _ => Some(DigestStep::of(take_bytes(from, DigestStep::BYTES)?)),
             };
-            let size_bits = size_bits & !HAS_DIGESTS;
+            let has_patches = size_bits & HAS_PATCHES != 0;
+            let size_bits = size_bits & !(HAS_DIGESTS | HAS_PATCHES);
             let page_size = PageSize::new(1_u32.checked_shl(size_bits).unwrap_or(0));
             let page_size = page_size.map_err(|_| DeltaError::Malformed)?;
             let count: usize = take_number(from)?;
@@ -154,9 +206,17 @@ impl<'a> Delta<'a> {
             let mut pages = Vec::with_capacity(count);
             let mut number = 0_u32;
             for _ in 0..count {
-                let (gap, is_used) = take_flagged(from)?;
-                number = number.wrapping_add(gap);
-                pages.push((PageNumber(number), is_used));
+                let (gap, is_used) = unflagged(take_number(from)?);
+                let (gap, is_patch) = match has_patches {
+                    true => unflagged(gap),
+                    false => (gap, false),
+                };
+                number = number.wrapping_add(narrow(gap)?);
+                pages.push(PageHeader {
+                    number: PageNumber(number),
+                    is_used,
+                    is_patch,
+                });
             }
             sections.push(SectionHeader {
                 database,
@@ -186,8 +246,8 @@ impl<'a> Delta<'a> {
     /// The bases that [`Delta::expand`] needs.
     pub fn bases(&self) -> impl Iterator<Item = (DatabaseId, PageNumber)> {
         self.sections.iter().flat_map(|section| {
-            let used = section.pages.iter().filter(|(_, is_used)| *is_used);
-            used.map(|(number, _)| (section.database, *number))
+            let used = section.pages.iter().filter(|page| page.is_used);
+            used.map(|page| (section.database, page.number))
         })
     }
 
@@ -223,30 +283,34 @@ impl SectionHeader {
         base: impl Fn(DatabaseId, PageNumber) -> Option<&'b Page>,
     ) -> Result<Section, DeltaError> {
         let page_bytes = self.page_size.as_usize();
-        let wanted = self
-            .pages
-            .iter()
-            .map(|&(at, is_used)| is_used.then_some(at));
+        let wanted = self.pages.iter().map(|it| it.is_used.then_some(it.number));
         let bases = sized(wanted.map(|at| base(self.database, at?)), page_bytes);
         let dictionary = Dictionary {
             bases: &bases,
             page_bytes,
         };
-        let mut pages = Vec::with_capacity(self.pages.len());
-        for (place, (number, _)) in self.pages.iter().enumerate() {
+        let mut change = DatabaseChange {
+            database: self.database,
+            page_count: self.page_count,
+            pages: Vec::new(),
+            patches: Vec::new(),
+            digests: self.digests,
+        };
+        for (place, header) in self.pages.iter().enumerate() {
             let mut built = Ok(());
             let page = Page::build(self.page_size, |page| {
                 built = take_page(operations, dictionary, place, page);
             });
             built?;
-            pages.push((*number, page));
+            let changed = match header.is_patch {
+                true => {
+                    let own = bases[place].and_then(|_| base(self.database, header.number));
+                    PageChange::Patch(Patch::between(own.ok_or(DeltaError::MissingBase)?, &page))
+                }
+                false => PageChange::Whole(page),
+            };
+            change.push(header.number, changed);
         }
-        let change = DatabaseChange {
-            database: self.database,
-            page_count: self.page_count,
-            pages,
-            digests: self.digests,
-        };
         Ok(match self.is_ahead {
             true => Section::PagesAhead(change),
             false => Section::Pages(change),

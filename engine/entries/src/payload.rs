@@ -7,7 +7,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringlite_raft::{EntryKind, LogIndex};
-use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
+use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize, Patch};
 
 use crate::DatabaseId;
 
@@ -29,23 +29,88 @@ const TAG_PAGES_WITH_DIGESTS: u8 = 11;
 const TAG_REQUEST_DIGEST: u8 = 12;
 const TAG_SET_DIGEST: u8 = 13;
 const SECTION_HEADER_BYTES: usize = 8;
+/// The database, its size and the number of pages.
+const PAGES_HEADER_BYTES: usize = 16;
 
 const IMAGE_RAW: u8 = 0;
 const IMAGE_ZERO_RUN: u8 = 1;
+const IMAGE_PATCH: u8 = 2;
 /// A shorter run of zeros is not worth encoding.
 const ZERO_RUN_BYTES_MIN: usize = 64;
 
-/// The changes of one entry to one database: whole pages, and its new size.
+/// The changes of one entry to one database: its changed pages, and its new size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseChange {
     /// The database.
     pub database: DatabaseId,
     /// Its size in pages after the change.
     pub page_count: u32,
-    /// The changed pages, by ascending page number.
+    /// The pages that are logged whole, by ascending page number.
     pub pages: Vec<(PageNumber, Page)>,
+    /// The other changed pages, by ascending page number. Only a change with digests has any.
+    pub patches: Vec<(PageNumber, Patch)>,
     /// From format level 10, if the database has a digest. A chunk has none.
     pub digests: Option<DigestStep>,
+}
+
+impl DatabaseChange {
+    /// All its pages, by ascending page number.
+    pub fn page_changes(&self) -> impl Iterator<Item = (PageNumber, PageChange)> {
+        let mut pages = self.pages.iter().peekable();
+        let mut patches = self.patches.iter().peekable();
+        std::iter::from_fn(move || {
+            let is_next = |(at, _): &&(_, _)| pages.peek().is_none_or(|(whole, _)| at < whole);
+            match patches.next_if(is_next) {
+                Some((number, patch)) => Some((*number, PageChange::Patch(patch.clone()))),
+                None => (pages.next()).map(|(at, page)| (*at, PageChange::Whole(page.clone()))),
+            }
+        })
+    }
+
+    /// Adds a page after all others.
+    pub fn push(&mut self, number: PageNumber, change: PageChange) {
+        match change {
+            PageChange::Whole(page) => self.pages.push((number, page)),
+            PageChange::Patch(patch) => self.patches.push((number, patch)),
+        }
+    }
+}
+
+/// How an entry changes one page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PageChange {
+    /// It has the new image.
+    Whole(Page),
+    /// It overwrites parts of the image after the database's previous entry.
+    Patch(Patch),
+}
+
+impl PageChange {
+    /// A patch if there is a base and most of the page is unchanged, otherwise the whole page.
+    pub fn of(base: Option<&Page>, page: Page) -> Self {
+        let patch = base.map(|base| Patch::between(base, &page));
+        match patch.filter(|patch| patch.is_small(page.len())) {
+            Some(patch) => Self::Patch(patch),
+            None => Self::Whole(page),
+        }
+    }
+
+    /// The length of the image, or of the ranges.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Whole(page) => page.len(),
+            Self::Patch(patch) => patch.encoded().len(),
+        }
+    }
+
+    /// One change with the effect of this one followed by `later`; `None` if they do not match.
+    pub fn then(&self, later: Self) -> Option<Self> {
+        match (self, later) {
+            (_, whole @ Self::Whole(_)) => Some(whole),
+            (Self::Whole(page), Self::Patch(patch)) => patch.apply(page).map(Self::Whole),
+            (Self::Patch(earlier), Self::Patch(patch)) => Some(Self::Patch(earlier.then(&patch))),
+        }
+    }
 }
 
 /// The content digest of a database before and after a change.
@@ -253,13 +318,13 @@ pub fn encode_changes(changes: &[DatabaseChange], part_bytes: usize) -> Vec<(Ent
     let mut out = BytesMut::with_capacity(first_part_capacity(changes, part_bytes));
     for change in changes {
         let mut section = open_pages(&mut out, TAG_PAGES, change);
-        for (number, page) in &change.pages {
+        for (number, page) in change.page_changes() {
             if out.len() >= part_bytes {
                 close_pages(&mut out, &section);
                 parts.push((EntryKind::DataPart, out.split().freeze()));
                 section = open_pages(&mut out, TAG_PAGES, change);
             }
-            put_page(&mut out, *number, page);
+            put_change(&mut out, number, &page);
             section.pages += 1;
         }
         close_pages(&mut out, &section);
@@ -300,8 +365,8 @@ fn encode_tagged<'a>(changes: impl Iterator<Item = (u8, &'a DatabaseChange)> + C
     let mut out = BytesMut::with_capacity(capacity);
     for (tag, change) in changes {
         let mut section = open_pages(&mut out, tag, change);
-        for (number, page) in &change.pages {
-            put_page(&mut out, *number, page);
+        for (number, page) in change.page_changes() {
+            put_change(&mut out, number, &page);
             section.pages += 1;
         }
         close_pages(&mut out, &section);
@@ -324,8 +389,9 @@ fn first_part_capacity<'a>(
 ) -> usize {
     let section_bytes = |change: &DatabaseChange| {
         let pages = change.pages.iter().map(|(_, page)| page.len() + 16);
+        let patches = change.patches.iter().map(|(_, it)| it.encoded().len() + 16);
         // With space for a few write records.
-        pages.sum::<usize>() + 96 + DigestStep::BYTES
+        pages.chain(patches).sum::<usize>() + 96 + DigestStep::BYTES
     };
     let bytes: usize = changes.into_iter().map(section_bytes).sum();
     bytes.min(part_bytes.saturating_add(128 << 10))
@@ -362,10 +428,23 @@ fn put_section_header(out: &mut BytesMut, tag: u8, body_bytes: usize) {
     out.put_u32_le(body_bytes as u32);
 }
 
-/// `number u32, image u8, 0 u8, size code u16, ...`: either the whole image or the image without
-/// its longest run of zeros, which in a B-tree page lies between the cell pointers and the cells.
-fn put_page(out: &mut BytesMut, number: PageNumber, page: &[u8]) {
+fn put_change(out: &mut BytesMut, number: PageNumber, change: &PageChange) {
     out.put_u32_le(number.0);
+    match change {
+        PageChange::Whole(page) => put_page(out, page),
+        PageChange::Patch(patch) => {
+            out.put_u8(IMAGE_PATCH);
+            out.put_bytes(0, 3);
+            out.put_u32_le(patch.encoded().len() as u32);
+            out.put_u32_le(patch.checksum());
+            out.put_slice(patch.encoded());
+        }
+    }
+}
+
+/// Either the whole image, or the image without its longest run of zeros, which in a B-tree page
+/// lies between the cell pointers and the cells.
+fn put_page(out: &mut BytesMut, page: &[u8]) {
     let (start, end) = longest_zero_run(page);
     if end - start < ZERO_RUN_BYTES_MIN {
         out.put_u8(IMAGE_RAW);
@@ -406,10 +485,7 @@ fn longest_zero_run(page: &[u8]) -> (usize, usize) {
 pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
     let mut sections = Vec::with_capacity(1);
     while !payload.is_empty() {
-        let header = take(&mut payload, SECTION_HEADER_BYTES, "a section header")?;
-        let tag = header[0];
-        let mut lengths = &header[4..];
-        let mut body = take(&mut payload, lengths.get_u32_le() as usize, "a section")?;
+        let (tag, mut body) = take_section(&mut payload)?;
         sections.push(match tag {
             TAG_PAGES | TAG_PAGES_WITH_DIGESTS => Section::Pages(decode_pages(tag, &mut body)?),
             TAG_PAGES_AHEAD => Section::PagesAhead(decode_pages(tag, &mut body)?),
@@ -428,10 +504,7 @@ pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
 pub fn ended_databases(mut payload: &[u8]) -> Result<Vec<DatabaseId>, PayloadError> {
     let mut ended = Vec::new();
     while !payload.is_empty() {
-        let header = take(&mut payload, SECTION_HEADER_BYTES, "a section header")?;
-        let tag = header[0];
-        let mut lengths = &header[4..];
-        let body = take(&mut payload, lengths.get_u32_le() as usize, "a section")?;
+        let (tag, body) = take_section(&mut payload)?;
         if matches!(tag, TAG_DROP_DATABASE | TAG_FINISH_RESTORE) {
             ended.extend(match decode_act(tag, body)? {
                 DatabaseAct::Drop { database } => Some(database),
@@ -441,6 +514,29 @@ pub fn ended_databases(mut payload: &[u8]) -> Result<Vec<DatabaseId>, PayloadErr
         }
     }
     Ok(ended)
+}
+
+/// Whether most pages of a payload are patches. Compressing it would then cost more than it saves,
+/// except on a slow link.
+pub fn is_mostly_patches(mut payload: &[u8]) -> bool {
+    let (mut patches, mut pages) = (0, 0);
+    while let Ok((tag, body)) = take_section(&mut payload) {
+        if tag == TAG_PAGES_WITH_DIGESTS {
+            let mut rest = (body.get(PAGES_HEADER_BYTES + DigestStep::BYTES..)).unwrap_or_default();
+            while let Ok((_, stored)) = take_page(&mut rest) {
+                patches += usize::from(matches!(stored, StoredPage::Patch { .. }));
+                pages += 1;
+            }
+        }
+    }
+    2 * patches > pages
+}
+
+/// Splits off the next section: its tag and its body.
+fn take_section<'a>(payload: &mut &'a [u8]) -> Result<(u8, &'a [u8]), PayloadError> {
+    let header = take(payload, SECTION_HEADER_BYTES, "a section header")?;
+    let body_bytes = (&header[4..]).get_u32_le() as usize;
+    Ok((header[0], take(payload, body_bytes, "a section")?))
 }
 
 fn decode_act(tag: u8, mut body: &[u8]) -> Result<DatabaseAct, PayloadError> {
@@ -505,45 +601,78 @@ fn decode_pages(tag: u8, body: &mut &[u8]) -> Result<DatabaseChange, PayloadErro
         TAG_PAGES_WITH_DIGESTS => Some(DigestStep::of(take(body, DigestStep::BYTES, "digests")?)),
         _ => None,
     };
-    let mut pages = Vec::with_capacity((count as usize).min(PART_BYTES / 512));
+    let mut change = DatabaseChange {
+        database,
+        page_count,
+        pages: Vec::new(),
+        patches: Vec::new(),
+        digests,
+    };
     for _ in 0..count {
-        pages.push(decode_page(body)?);
+        let (number, stored) = take_page(body)?;
+        change.push(number, stored.decode()?);
     }
     if !body.is_empty() {
         return Err(PayloadError::BadField("section length"));
     }
-    Ok(DatabaseChange {
-        database,
-        page_count,
-        pages,
-        digests,
-    })
+    match digests.is_some() || change.patches.is_empty() {
+        true => Ok(change),
+        false => Err(PayloadError::BadField("image kind")),
+    }
 }
 
-fn decode_page(body: &mut &[u8]) -> Result<(PageNumber, Page), PayloadError> {
+/// The fields of one page in a payload.
+enum StoredPage<'a> {
+    /// Zeros lie between `head` and `tail`.
+    Whole {
+        size: PageSize,
+        head: &'a [u8],
+        tail: &'a [u8],
+    },
+    Patch {
+        checksum: u32,
+        ranges: &'a [u8],
+    },
+}
+
+impl StoredPage<'_> {
+    fn decode(&self) -> Result<PageChange, PayloadError> {
+        match *self {
+            Self::Whole { size, head, .. } if head.len() == size.as_usize() => {
+                Ok(PageChange::Whole(Page::from(head)))
+            }
+            Self::Whole { size, head, tail } => Ok(PageChange::Whole(Page::build(size, |page| {
+                page[..head.len()].copy_from_slice(head);
+                page[size.as_usize() - tail.len()..].copy_from_slice(tail);
+            }))),
+            Self::Patch { checksum, ranges } => (Patch::decode(checksum, ranges))
+                .map(PageChange::Patch)
+                .ok_or(PayloadError::BadField("range")),
+        }
+    }
+}
+
+fn take_page<'a>(body: &mut &'a [u8]) -> Result<(PageNumber, StoredPage<'a>), PayloadError> {
     let number = PageNumber(take_u32(body, "a page number")?);
     let image = take(body, 4, "an image kind")?[0];
-    let page_bytes = take_u32(body, "a page length")?;
-    let page_size = PageSize::new(page_bytes).map_err(|_| PayloadError::BadField("page length"))?;
-    let page_bytes = page_size.bytes() as usize;
-    match image {
-        IMAGE_RAW => Ok((number, Page::from(take(body, page_bytes, "a page")?))),
-        IMAGE_ZERO_RUN => {
-            let start = take_u32(body, "a zero run")? as usize;
-            let end = take_u32(body, "a zero run")? as usize;
-            if start > end || end > page_bytes {
-                return Err(PayloadError::BadField("zero run"));
-            }
-            let head = take(body, start, "a page")?;
-            let tail = take(body, page_bytes - end, "a page")?;
-            let page = Page::build(page_size, |page| {
-                page[..start].copy_from_slice(head);
-                page[end..].copy_from_slice(tail);
-            });
-            Ok((number, page))
-        }
-        _ => Err(PayloadError::BadField("image kind")),
+    let length = take_u32(body, "a page length")?;
+    if image == IMAGE_PATCH {
+        let checksum = take_u32(body, "a checksum")?;
+        let ranges = take(body, length as usize, "a patch")?;
+        return Ok((number, StoredPage::Patch { checksum, ranges }));
     }
+    let size = PageSize::new(length).map_err(|_| PayloadError::BadField("page length"))?;
+    let (start, end) = match image {
+        IMAGE_RAW => (length, length),
+        IMAGE_ZERO_RUN => (take_u32(body, "a zero run")?, take_u32(body, "a zero run")?),
+        _ => return Err(PayloadError::BadField("image kind")),
+    };
+    if start > end || end > length {
+        return Err(PayloadError::BadField("zero run"));
+    }
+    let head = take(body, start as usize, "a page")?;
+    let tail = take(body, (length - end) as usize, "a page")?;
+    Ok((number, StoredPage::Whole { size, head, tail }))
 }
 
 fn take<'a>(

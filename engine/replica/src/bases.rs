@@ -1,7 +1,7 @@
 //! Requests for base images, which the runtime fills in.
 
 use ringlite_raft::{EntryId, NodeId};
-use ringlite_vfs::{CommitPoint, Page, PageNumber, Reach};
+use ringlite_vfs::{CommitPoint, Page, PageNumber, Patch, Reach};
 
 use crate::DatabaseId;
 
@@ -28,6 +28,8 @@ pub struct BasePage {
     pub at: Option<CommitPoint>,
     /// Its image, once it has been found.
     pub image: Option<Page>,
+    /// The changes of logged entries after that commit, which the base includes.
+    pub(crate) unapplied: Option<Patch>,
 }
 
 /// The role of the node that needs bases. It decides where the runtime looks, and when it responds.
@@ -72,6 +74,15 @@ impl Bases {
         let key = |page: &BasePage| (page.database, page.number);
         let place = self.pages.binary_search_by_key(&(database, number), key);
         self.pages[place.ok()?].image.as_ref()
+    }
+
+    /// Brings the images from their commits to the end of the log.
+    pub(crate) fn add_unapplied(&mut self) {
+        for page in &mut self.pages {
+            if let Some(patch) = page.unapplied.take() {
+                page.image = page.image.as_ref().and_then(|image| patch.apply(image));
+            }
+        }
     }
 
     pub(crate) fn is_complete(&self) -> bool {

@@ -11,7 +11,7 @@ use ringlite_raft::EntryKind;
 use ringlite_vfs::{Capture, CommitNote, CommitPoint, ContentDigest, Page, PageNumber};
 
 use crate::DatabaseId;
-use crate::payload::{DatabaseChange, DigestStep, encode_ahead, encode_changes};
+use crate::payload::{DatabaseChange, DigestStep, PageChange, encode_ahead, encode_changes};
 use crate::writes::{Owner, Records};
 
 /// A chunk of a large transaction is this many times smaller than a part, because a commit in
@@ -25,6 +25,8 @@ const RECORDS_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 struct PendingChange {
     pages: BTreeMap<PageNumber, Page>,
+    /// The images of some of those pages before the first transaction. They are logged as patches.
+    bases: BTreeMap<PageNumber, Page>,
     page_bytes: usize,
     page_count: u32,
     end: CommitPoint,
@@ -38,6 +40,7 @@ impl PendingChange {
     fn add(&mut self, capture: Capture) {
         let Capture {
             pages,
+            bases,
             page_count,
             commit_point,
             digest_change,
@@ -46,7 +49,10 @@ impl PendingChange {
         if page_count < self.page_count {
             let gone = self.pages.split_off(&PageNumber(page_count + 1));
             self.page_bytes -= gone.values().map(|page| page.len()).sum::<usize>();
+            self.bases.split_off(&PageNumber(page_count + 1));
         }
+        let is_first = |(number, _): &(_, _)| !self.pages.contains_key(number);
+        self.bases.extend(bases.into_iter().filter(is_first));
         for (number, page) in pages {
             let bytes = page.len();
             if mutation!(OldestImageWins) && self.pages.contains_key(&number) {
@@ -59,6 +65,23 @@ impl PendingChange {
         self.page_count = page_count;
         self.end = commit_point;
         self.digest_change += digest_change;
+    }
+
+    fn page_changes(&self) -> impl Iterator<Item = (PageNumber, PageChange)> {
+        let pages = self.pages.iter();
+        pages.map(|(number, page)| {
+            (
+                *number,
+                PageChange::of(self.bases.get(number), page.clone()),
+            )
+        })
+    }
+
+    /// Whether it can enter the log without chunks.
+    fn fits(&self, limits: EntryLimits) -> bool {
+        let logged_bytes = || self.page_changes().map(|(_, it)| it.bytes()).sum::<usize>();
+        self.page_bytes <= limits.part_bytes
+            || !limits.has_deltas && !self.bases.is_empty() && logged_bytes() <= limits.part_bytes
     }
 
     /// Takes out about `bytes_max` bytes of pages.
@@ -76,9 +99,18 @@ impl PendingChange {
             database,
             page_count: self.page_count,
             pages,
+            patches: Vec::new(),
             digests: None,
         }
     }
+}
+
+/// What decides whether a transaction is split into chunks.
+#[derive(Clone, Copy)]
+pub(crate) struct EntryLimits {
+    pub(crate) part_bytes: usize,
+    /// Whether patches are sent as deltas, whose cost depends on the size of the whole pages.
+    pub(crate) has_deltas: bool,
 }
 
 /// The digest of a database after the entries that are in the log.
@@ -155,6 +187,7 @@ impl Batch {
         let change = self.changes.entry(database);
         let change = change.or_insert_with(|| PendingChange {
             pages: BTreeMap::new(),
+            bases: BTreeMap::new(),
             page_bytes: 0,
             page_count: capture.page_count,
             end: capture.commit_point,
@@ -196,6 +229,7 @@ impl Batch {
                     change.records.append(newer.records);
                     change.add(Capture {
                         pages: newer.pages.into_iter().collect(),
+                        bases: Vec::new(),
                         page_count: newer.page_count,
                         commit_point: newer.end,
                         follows_sent: false,
@@ -209,21 +243,24 @@ impl Batch {
     }
 
     /// Takes out the changes that should enter the log next, if any: one chunk of the transactions
-    /// larger than `part_bytes`, unless `is_window_full`, and all others that need not wait for
+    /// that exceed `limits`, unless `is_window_full`, and all others that need not wait for
     /// those.
     pub(crate) fn seal_next(
         &mut self,
-        part_bytes: usize,
+        limits: EntryLimits,
         is_window_full: bool,
         logged: LoggedDigest<'_>,
     ) -> SealedBatch {
+        let part_bytes = limits.part_bytes;
         if self.is_joint {
             return self.seal_all(part_bytes, logged);
         }
         let waits = |database: &DatabaseId| self.large.iter().any(|(at, _)| at == database);
         let ready = self.changes.extract_if(.., |database, _| !waits(database));
-        let (mut ready, large): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            ready.partition(|(_, change)| change.page_bytes <= part_bytes);
+        let (mut ready, mut large): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            ready.partition(|(_, change)| change.fits(limits));
+        // Chunks are staged as whole pages.
+        large.values_mut().for_each(|change| change.bases.clear());
         self.large.extend(large);
         let mut ahead = Vec::new();
         let chunk_bytes = part_bytes / CHUNKS_IN_PART;
@@ -259,19 +296,26 @@ fn seal(
     let mut records = Records::default();
     let whole: Vec<_> = whole
         .into_iter()
-        .map(|(database, change)| {
+        .map(|(database, mut change)| {
             ends.push((database, change.end, change.digest_change));
             page_bytes += change.page_bytes;
-            records.append(change.records);
-            DatabaseChange {
+            let mut sealed = DatabaseChange {
                 database,
                 page_count: change.page_count,
-                pages: change.pages.into_iter().collect(),
+                pages: Vec::new(),
+                patches: Vec::new(),
                 digests: logged(database).map(|before| DigestStep {
                     before,
                     after: before + change.digest_change,
                 }),
+            };
+            // Without a digest, the members' copies of a base may differ.
+            if sealed.digests.is_none() {
+                change.bases.clear();
             }
+            (change.page_changes()).for_each(|(number, page)| sealed.push(number, page));
+            records.append(change.records);
+            sealed
         })
         .collect();
     let ahead_pages = ahead.iter().flat_map(|change| &change.pages);

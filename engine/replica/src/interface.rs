@@ -225,6 +225,13 @@ pub enum Input {
         end: Option<LogIndex>,
         /// Whether something other than readers blocks it: a copy of a past state, or a full disk.
         is_hindered: bool,
+        /// Whether the file has pages that could not be rebuilt from their patches.
+        has_unverified_pages: bool,
+    },
+    /// Such pages have all been repaired or rewritten.
+    PagesVerified {
+        /// The database.
+        database: DatabaseId,
     },
     /// [`Effect::RestartWal`] was tried.
     WalRestarted {
@@ -485,6 +492,8 @@ pub enum DatabaseEffect {
     },
     /// Whether SQL may write at all on this node.
     SetWritable(bool),
+    /// Whether captures include the bases of their pages, and how far to search for those.
+    CaptureBases(Option<ringlite_vfs::Reach>),
     /// Limit writes because disks are nearly full, or lift that limit.
     LimitGrowth(Option<GrowthLimit>),
     /// Open a database that already has a file, and respond with [`Input::Opened`]. There is no
@@ -592,6 +601,22 @@ pub enum DatabaseEffect {
         database: DatabaseId,
         /// Committed states, ascending. The newest that no reader blocks becomes the horizon.
         ends: Vec<CommitPoint>,
+        /// The WAL may cache the images of patched pages while it takes at most this much memory.
+        cache_limit_bytes: u64,
+    },
+    /// A recovery has accepted a file that holds parts of lost entries. Use its pages where the
+    /// log's patches do not match them. If there are any, respond with [`Input::Applied`].
+    PreferFile {
+        /// The database.
+        database: DatabaseId,
+        /// The entry that accepts the file.
+        index: LogIndex,
+    },
+    /// Report the pages that a checkpoint could not rebuild as corrupt, which starts their repair.
+    /// Respond with [`Input::PagesVerified`] if none are left.
+    ReportUnverifiedPages {
+        /// The database.
+        database: DatabaseId,
     },
     /// Roll back uncommitted changes, and respond with [`Input::RolledBack`].
     RollBack {

@@ -68,6 +68,11 @@ impl LogWindow {
         self.start_of_last(self.window_bytes)
     }
 
+    /// The same while the log is retained beyond the window.
+    pub(crate) fn start_if_held(&self) -> LogIndex {
+        self.start_of_last(self.window_bytes.saturating_add(self.held_bytes_max))
+    }
+
     /// The newest entry that at least `bytes` of the log follow.
     pub(crate) fn start_of_last(&self, bytes: u64) -> LogIndex {
         let is_outside = |(_, total): &(_, u64)| self.total_bytes - total >= bytes;

@@ -7,7 +7,7 @@ use ringlite_raft::LogIndex;
 use ringlite_vfs::Capture;
 
 use crate::DatabaseId;
-use crate::batch::{Batch, LoggedDigest, SealedBatch};
+use crate::batch::{Batch, EntryLimits, LoggedDigest, SealedBatch};
 use crate::payload::DatabaseChange;
 use crate::writes::{Owner, Records};
 
@@ -87,9 +87,12 @@ impl Speculation {
     }
 
     /// As [`Speculation::seal_all`], but takes only the changes that should enter the log next.
-    pub(crate) fn seal_next(&mut self, part_bytes: usize, logged: LoggedDigest<'_>) -> SealedBatch {
-        self.batch
-            .seal_next(part_bytes, !self.takes_chunk(), logged)
+    pub(crate) fn seal_next(
+        &mut self,
+        limits: EntryLimits,
+        logged: LoggedDigest<'_>,
+    ) -> SealedBatch {
+        self.batch.seal_next(limits, !self.takes_chunk(), logged)
     }
 
     /// Whether another chunk of a large transaction may enter the log.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input,
+    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input, WrongFile,
     deltas::Bases,
     payload::{DatabaseChange, RestoreId},
     request::Digest,
@@ -31,6 +31,7 @@ impl Sql {
         match effect {
             DatabaseEffect::CloseSession { session } => self.close_session(session),
             DatabaseEffect::SetWritable(writable) => self.set_writable(writable),
+            DatabaseEffect::CaptureBases(reach) => self.vfs.capture_bases(reach),
             DatabaseEffect::LimitGrowth(limit) => self.vfs.limit_growth(limit),
             DatabaseEffect::Open {
                 id,
@@ -69,15 +70,18 @@ impl Sql {
                 }));
             }
             DatabaseEffect::ShowCommitted { database, to } => self.show_committed(database, &to)?,
-            DatabaseEffect::PruneWal { database, ends } => {
-                let Some(wal) = self.databases.get(&database) else {
-                    return Ok(None);
-                };
-                wal.prune(&ends)?;
-                return Ok(Some(Input::WalPruned {
-                    database,
-                    retention: wal.retention(),
-                }));
+            DatabaseEffect::PruneWal {
+                database,
+                ends,
+                cache_limit_bytes,
+            } => return self.prune(database, &ends, cache_limit_bytes),
+            DatabaseEffect::PreferFile { database, index } => {
+                return self.prefer_file(database, index);
+            }
+            DatabaseEffect::ReportUnverifiedPages { database } => {
+                let file = self.databases.get(&database);
+                let has_any = file.is_some_and(Database::report_unverified_pages);
+                return Ok((!has_any).then_some(Input::PagesVerified { database }));
             }
             DatabaseEffect::RollBack { database, to } => {
                 let rolled_back = self.roll_back(database, &to)?;
@@ -87,10 +91,43 @@ impl Sql {
         Ok(None)
     }
 
+    fn prune(
+        &self,
+        database: DatabaseId,
+        ends: &[CommitPoint],
+        cache_limit_bytes: u64,
+    ) -> Result<Option<Input>, VfsError> {
+        let Some(wal) = self.databases.get(&database) else {
+            return Ok(None);
+        };
+        wal.prune(ends)?;
+        wal.limit_cached_images(cache_limit_bytes);
+        let retention = wal.retention();
+        Ok(Some(Input::WalPruned {
+            database,
+            retention,
+        }))
+    }
+
+    fn prefer_file(
+        &self,
+        database: DatabaseId,
+        index: LogIndex,
+    ) -> Result<Option<Input>, VfsError> {
+        let file = self.databases.get(&database);
+        let commit = file.map_or(Ok(None), Database::prefer_file_to_patches)?;
+        Ok(commit.map(|commit_point| Input::Applied {
+            database,
+            index,
+            commit_point,
+        }))
+    }
+
     fn file_checked(&mut self, id: DatabaseId, is_right: bool) -> Result<Option<Input>, VfsError> {
         let Some(database) = self.databases.get(&id) else {
             return Ok(None);
         };
+        database.set_file_wrong(!is_right);
         if is_right {
             database_mark::correct(&self.directory.join(database.name()), id.0.0);
             return Ok(None);
@@ -145,6 +182,13 @@ impl Sql {
         })?;
         let database = self.vfs.open(name)?;
         Ok(self.opened(id, database))
+    }
+
+    /// Creates an empty file in the place of a missing one, which a repair then fills.
+    pub fn create_for_repair(&mut self, file: &WrongFile) -> Result<Input, VfsError> {
+        let opened = self.create_database(file.id, &file.name, file.page_size)?;
+        self.databases[&file.id].set_file_wrong(true);
+        Ok(opened)
     }
 
     /// A function for another thread that makes the creation, restore or removal of these
@@ -373,7 +417,9 @@ impl Sql {
         let staged = self.take_staged(change.database)?;
         self.databases
             .get(&change.database)
-            .map(|database| database.apply_staged(staged, &change.pages, change.page_count))
+            .map(|database| {
+                database.apply_patched(staged, &change.pages, &change.patches, change.page_count)
+            })
             .transpose()
     }
 

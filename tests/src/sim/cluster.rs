@@ -68,6 +68,8 @@ pub(crate) struct Cluster {
     /// Whether nothing goes wrong but that single steps take long, which is no reason to elect
     /// anybody.
     pub(super) is_steady: bool,
+    /// The node from which followers fetch no corrupt pages.
+    pub(super) withheld_source: Option<usize>,
     pub(super) sessions: u64,
     pub(super) digest_serial: u64,
     /// The checks' own request, and its answer.
@@ -78,19 +80,23 @@ pub(crate) struct Cluster {
     pub(super) directory: TempDir,
 }
 
+/// Files are synced, which memory does faster.
+fn new_directory() -> tempfile::TempDir {
+    let shared_memory = std::path::Path::new("/dev/shm");
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("ringlite-sim-");
+    let directory = match shared_memory.is_dir() {
+        true => builder.tempdir_in(shared_memory),
+        false => builder.tempdir(),
+    };
+    directory.expect("a directory")
+}
+
 impl Cluster {
     pub(crate) fn new(seed: u64) -> Cluster {
         let mut random = Random::new(seed);
         let settings = Settings::drawn(seed, &mut random);
-        // Files are synced, which memory does faster.
-        let shared_memory = std::path::Path::new("/dev/shm");
-        let mut builder = tempfile::Builder::new();
-        builder.prefix("ringlite-sim-");
-        let directory = match shared_memory.is_dir() {
-            true => builder.tempdir_in(shared_memory),
-            false => builder.tempdir(),
-        };
-        let directory = directory.expect("a directory");
+        let directory = new_directory();
         let size = settings.size;
         let founders = Identity::founders(size).into_iter();
         let nodes = founders
@@ -131,6 +137,7 @@ impl Cluster {
             is_stormy: false,
             is_orderly: false,
             is_steady: false,
+            withheld_source: None,
             sessions: 0,
             digest_serial: 0,
             listens_to: None,

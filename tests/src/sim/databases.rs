@@ -1,13 +1,13 @@
 //! The databases of a running node: real SQL over its files, and what is on its way into these.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite::internals::sql::Sql;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input};
-use ringlite_vfs::{Backfill, CommitPoint, Verdict, VfsError, VfsOptions};
+use ringlite_vfs::{Backfill, CommitPoint, Reach, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};
 use super::tally::{Kind, Tally};
@@ -31,6 +31,8 @@ pub(crate) struct Databases {
     names: BTreeMap<DatabaseId, String>,
     /// How far the file of each database may have been written in this life.
     written: BTreeMap<DatabaseId, LogIndex>,
+    /// The databases with corrupt pages that are not repaired yet.
+    pub(super) corrupt: BTreeSet<DatabaseId>,
 }
 
 impl Databases {
@@ -42,6 +44,7 @@ impl Databases {
             filings: BTreeMap::new(),
             names: BTreeMap::new(),
             written: BTreeMap::new(),
+            corrupt: BTreeSet::new(),
         }
     }
 
@@ -144,6 +147,8 @@ impl Databases {
                 database,
                 end: filing.end,
                 is_hindered: filing.lacks_room || self.sql.is_pinned(database),
+                has_unverified_pages: (self.sql.database(database))
+                    .is_ok_and(|it| it.has_unverified_pages()),
             };
             self.filings.remove(&database);
             return Ok(Some(done));
@@ -196,10 +201,22 @@ impl Databases {
     /// Has SQL do something; what the replica is told of it.
     pub(super) fn perform(
         &mut self,
-        effect: DatabaseEffect,
+        mut effect: DatabaseEffect,
         (disk, tally): (&mut Disk, &mut Tally),
     ) -> Result<Option<Input>, Trouble> {
+        // What the real page cache holds must not decide the course of a run.
+        if let DatabaseEffect::CaptureBases(Some(reach)) = &mut effect {
+            *reach = Reach::Disk;
+        }
         let made = match &effect {
+            DatabaseEffect::Apply { change, .. } => {
+                tally.add(Kind::PatchApplied, change.patches.len() as u64);
+                None
+            }
+            DatabaseEffect::ReportUnverifiedPages { .. } => {
+                tally.count(Kind::PageUnverified);
+                None
+            }
             DatabaseEffect::Create { id, name, .. }
             | DatabaseEffect::FinishRestore { id, name, .. } => Some((*id, name.clone())),
             DatabaseEffect::Open { id, name, .. } => {

@@ -1,4 +1,5 @@
-//! Repairs wrong files with the steps of a real node, interleaved with commits and faults.
+//! Repairs wrong files and corrupt pages with the steps of a real node, interleaved with commits
+//! and faults.
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
@@ -17,6 +18,8 @@ const TIMEOUT: u64 = 100;
 
 pub(crate) struct FileRepair {
     database: DatabaseId,
+    /// Whether the file is wrong. Otherwise it only has corrupt pages.
+    is_wrong: bool,
     source: usize,
     step: Step,
     /// The step waits until its node has applied this entry.
@@ -25,6 +28,10 @@ pub(crate) struct FileRepair {
 }
 
 enum Step {
+    /// The first step for corrupt pages.
+    Check {
+        first: u32,
+    },
     /// On the source.
     ReadChecksums {
         first: u32,
@@ -54,14 +61,28 @@ impl Cluster {
     }
 
     fn begin_repair(&mut self, at: usize) -> Option<FileRepair> {
-        let replica = self.nodes[at].process.as_ref()?.replica();
-        let files = replica.wrong_files();
-        let file = files.iter().find(|file| file.has_digest)?;
-        Some(FileRepair {
-            database: file.id,
-            source: self.random.below(self.nodes.len() as u64) as usize,
-            step: Step::ReadChecksums { first: 1 },
-            index_min: replica.serves_at().0,
+        let process = self.nodes[at].process.as_mut()?;
+        let found = process.databases.sql.take_corrupt();
+        process.databases.corrupt.extend(found);
+        let replica = process.replica();
+        let wrong = replica.wrong_files().into_iter().find(|it| it.has_digest);
+        let mut corrupt = process.databases.corrupt.iter().copied();
+        let (database, step) = match &wrong {
+            Some(file) => (file.id, Step::ReadChecksums { first: 1 }),
+            None => {
+                let database = corrupt.find(|id| replica.database_of(*id).is_some())?;
+                (database, Step::Check { first: 1 })
+            }
+        };
+        let index_min = replica.serves_at().0;
+        let source = self.random.below(self.nodes.len() as u64) as usize;
+        let is_withheld = Some(source) == self.withheld_source && self.leader() != Some(at);
+        (source != at && !is_withheld).then_some(FileRepair {
+            database,
+            is_wrong: wrong.is_some(),
+            source,
+            step,
+            index_min,
             ends_at: self.now + TIMEOUT,
         })
     }
@@ -72,7 +93,7 @@ impl Cluster {
         let is_cut = |link| self.network.is_cut(link, now);
         let actor = match repair.step {
             Step::ReadChecksums { .. } | Step::ReadPages(_) => source,
-            Step::Compare { .. } | Step::Write(..) => at,
+            Step::Check { .. } | Step::Compare { .. } | Step::Write(..) => at,
         };
         if now >= repair.ends_at || is_cut((at, source)) || is_cut((source, at)) {
             return None;
@@ -83,6 +104,7 @@ impl Cluster {
             return Some(repair);
         }
         let step = match repair.step {
+            Step::Check { first } => Step::ReadPages(check(node.running(), id, first)?),
             Step::ReadChecksums { first } => read_checksums(node.running(), id, first)?,
             Step::Compare {
                 first,
@@ -90,7 +112,7 @@ impl Cluster {
                 checksums,
             } => Step::ReadPages(compare(node, id, first, page_count, &checksums)?),
             Step::ReadPages(check) => read_pages(node.running(), id, check)?,
-            Step::Write(check, pages) => write(node, id, &check, &pages)?,
+            Step::Write(check, pages) => write(node, (id, repair.is_wrong), &check, &pages)?,
         };
         Some(FileRepair {
             step,
@@ -99,6 +121,12 @@ impl Cluster {
             ..repair
         })
     }
+}
+
+fn check(process: &Process, id: DatabaseId, first: u32) -> Option<FileCheck> {
+    let at = process.replica().database_of(id)?.commit_point;
+    let pin = process.databases.sql.database(id).ok()?.pin(&at).ok()?;
+    pin.check_file(first..u32::MAX, PAGES_MAX).ok()
 }
 
 fn read_checksums(source: &Process, id: DatabaseId, first: u32) -> Option<Step> {
@@ -123,7 +151,7 @@ fn compare(
     let process = node.running();
     let file = process.replica().wrong_file(id)?;
     if file.commit_point.is_none() {
-        let created = (process.databases.sql).create_database(id, &file.name, file.page_size);
+        let created = process.databases.sql.create_for_repair(&file);
         process.answer(created.expect("a new file"));
     }
     let database = process.databases.sql.database(id).ok()?.clone();
@@ -151,12 +179,22 @@ fn read_pages(source: &Process, id: DatabaseId, check: FileCheck) -> Option<Step
 
 fn write(
     node: &mut Node,
-    id: DatabaseId,
+    (id, is_wrong): (DatabaseId, bool),
     check: &FileCheck,
     pages: &[(PageNumber, Bytes)],
 ) -> Option<Step> {
     let pages = Vec::from_iter(pages.iter().map(|(number, page)| (*number, &page[..])));
     let written = check.repair(&pages).ok()?;
+    if !is_wrong {
+        node.tally.add(Kind::PageRepaired, written as u64);
+        let database = node.running().databases.sql.database(id).ok()?.clone();
+        node.disk.files.note_safe(database.name());
+        if check.next().is_none() {
+            database.forget_damage();
+            node.running().databases.corrupt.remove(&id);
+        }
+        return check.next().map(|first| Step::Check { first });
+    }
     node.tally.add(Kind::PageReplaced, written as u64);
     let name = node.running().replica().wrong_file(id)?.name;
     node.disk.files.note_safe(&name);

@@ -168,6 +168,7 @@ impl Cluster {
                     | Error::Busy { .. }
                     | Error::Stopped,
                 ) => {}
+                Err(error) if self.oracle.is_told_damage(&error) => {}
                 Err(error) => panic!("{request:?} failed: {error:?}"),
             }
         }
@@ -309,6 +310,7 @@ impl Cluster {
         self.finish_upgrade();
         self.check_steadiness();
         self.check_overwrite();
+        self.check_corrupt_bases();
         let mut tokens = BTreeSet::new();
         for database in 0..DATABASES {
             self.check_database(database, &mut tokens);

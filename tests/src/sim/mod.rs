@@ -19,6 +19,7 @@ mod clock;
 mod clones;
 mod cluster;
 mod comparison;
+mod corrupt_bases;
 mod counters;
 mod databases;
 mod discovery;

@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     pub(crate) transaction_memory_bytes: usize,
     large_bytes: u64,
     checkpoint_bytes: u64,
-    checkpoint_ticks_max: u64,
+    pub(crate) checkpoint_ticks_max: u64,
     wal_bytes_max: u64,
     pub(crate) log_window_bytes: u64,
     /// What the version understands that the nodes begin with.

@@ -29,7 +29,7 @@ pub(super) struct Mistakes {
     /// The only node whose files are touched.
     pub(super) victim: Option<usize>,
     /// Whether the seed allows a node with wrong files.
-    has_repairs: bool,
+    pub(super) has_repairs: bool,
     /// The only node that overwrites its files. It is the victim, if there is one.
     overwriter: Option<usize>,
     /// Whether that node lacks space although the storm is over.

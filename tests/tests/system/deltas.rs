@@ -1,4 +1,4 @@
-//! Page deltas between real nodes.
+//! Patches and page deltas between real nodes.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -9,10 +9,12 @@ use ringlite_tests::nodes::{Nodes, wait_until};
 use rustix::fs::{Advice, fadvise};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+/// Over loopback, only whole pages are sent as deltas. The suite `slow_links` has those of patches.
+const WHOLE_PAGES: &[&str] = &["--format-level-max", "9"];
 
 /// Three nodes whose database has an indexed table, and the number of a follower.
-fn cluster(directory: &std::path::Path) -> (Nodes, Client, usize) {
-    let mut nodes = Nodes::start(PROGRAM, directory, &[]);
+fn cluster(directory: &std::path::Path, options: &[&str]) -> (Nodes, Client, usize) {
+    let mut nodes = Nodes::start(PROGRAM, directory, options);
     nodes.join();
     nodes.join();
     nodes.wait_for_roles([3, 0, 0]);
@@ -51,7 +53,7 @@ fn restart_with(nodes: &mut Nodes, node: usize, change: impl FnOnce(&File)) {
 #[test]
 fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (mut nodes, mut client, follower) = cluster(directory.path());
+    let (mut nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
     let insert = "INSERT INTO t (key, n) VALUES (hex(randomblob(20)), 0)";
     let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
     for _ in 0..300 {
@@ -79,7 +81,7 @@ fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
 #[test]
 fn a_few_pages_go_whole_over_loopback() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (nodes, mut client, follower) = cluster(directory.path());
+    let (nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
     let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
     let update = "UPDATE t SET n = 1 WHERE id IN (7, 2500)";
     client.execute(update, &[]).unwrap();
@@ -88,15 +90,13 @@ fn a_few_pages_go_whole_over_loopback() {
     assert_eq!(after, before);
 }
 
-#[test]
-fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (mut nodes, mut client, follower) = cluster(directory.path());
+/// Corrupts a page in the file of a follower, and then changes another part of that page.
+fn update_corrupt_base(nodes: &mut Nodes, client: &mut Client, follower: usize) {
     let key = "f".repeat(40);
     let mark = format!("UPDATE t SET key = '{key}', n = 2 WHERE id = 2500");
     client.execute(&mark, &[]).unwrap();
     nodes.assert_identical("main");
-    restart_with(&mut nodes, follower, |file| {
+    restart_with(nodes, follower, |file| {
         let mut bytes = vec![0; file.metadata().unwrap().len() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
         let row = format!("{key}\x02");
@@ -106,9 +106,35 @@ fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
     client
         .execute("UPDATE t SET n = 3 WHERE id % 500 = 0", &[])
         .unwrap();
+}
+
+#[test]
+fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
+    update_corrupt_base(&mut nodes, &mut client, follower);
     wait_until("a failed delta", || {
         let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");
         (failed == 1.0).then_some(()).ok_or(failed.to_string())
     });
     nodes.assert_identical("main");
+}
+
+/// No statement reads the page on the follower, so its checkpoint has to notice the corruption.
+#[test]
+fn a_corrupt_base_under_a_patch_is_repaired() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut nodes, mut client, follower) = cluster(directory.path(), &[]);
+    update_corrupt_base(&mut nodes, &mut client, follower);
+    wait_until("a repair", || {
+        let log = nodes.words(follower);
+        (log.contains("corrupt pages replaced: 1"))
+            .then_some(())
+            .ok_or(log)
+    });
+    nodes.assert_identical("main");
+    assert_eq!(
+        metric(&nodes, follower, "ringlite_deltas_failed_total"),
+        0.0
+    );
 }

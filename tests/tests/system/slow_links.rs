@@ -2,6 +2,7 @@
 //!
 //! `SLOW_LINK_SECONDS` sets how long each transfer takes (3 by default).
 
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -172,6 +173,33 @@ fn pages_are_compressed_on_a_slow_link() {
         "{received:?}"
     );
     cluster.assert_identical_without_election();
+}
+
+#[test]
+fn patches_travel_as_deltas_between_machines() {
+    let mut cluster = Cluster::start(3);
+    let mut client = cluster.open(DATABASE);
+    client.execute("CREATE INDEX i ON t (b)", &[]).unwrap();
+    cluster.commit::<0>(5_000, "random()");
+    cluster.assert_identical_without_election();
+    for _ in 0..100 {
+        client
+            .execute("INSERT INTO t VALUES (random())", &[])
+            .unwrap();
+    }
+    cluster.assert_identical_without_election();
+    let url = format!("http://{}/metrics", cluster.network.address(2));
+    let curl = || {
+        Command::new("curl")
+            .args(["-s", "--noproxy", "*", &url])
+            .output()
+    };
+    let page = String::from_utf8(cluster.network.on(2, curl).unwrap().stdout).unwrap();
+    let metric = |name| {
+        let line = page.lines().find(|line| line.starts_with(name)).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
+    };
+    assert!(metric("ringlite_deltas_expanded_total") >= 90.0, "{page}");
 }
 
 #[test]

@@ -40,7 +40,11 @@ fn a_leader_does_not_read_a_page_that_sqlite_has_not_read() {
     let at = database.take_capture().unwrap().commit_point;
     let pages = image(&database);
     checkpoint(&database, &[at]).unwrap();
-    assert!(database.restart());
+    let written = database.base_page(&at, PageNumber(50), Reach::RecentlyRead);
+    assert!(written.as_deref() == Some(&pages[49]));
+    drop(database);
+    let database = node.vfs.open("leader.db").unwrap();
+    let at = database.commit_point();
     let base = |reach| database.base_page(&at, PageNumber(50), reach);
     assert_eq!(base(Reach::RecentlyRead), None);
     assert!(base(Reach::Disk).as_deref() == Some(&pages[49]));

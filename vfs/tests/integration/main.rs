@@ -15,6 +15,7 @@ mod joint_commit;
 mod large;
 mod last_connection;
 mod page_sums;
+mod patches;
 mod prune;
 mod removal;
 mod repair;

@@ -26,6 +26,7 @@ fn encoded_with(
 ) -> (Bytes, Option<Bytes>) {
     let sections = [Section::Pages(DatabaseChange {
         database: DATABASE,
+        patches: Vec::new(),
         page_count: 300,
         pages: pages.clone().into_iter().collect(),
         digests,
@@ -215,6 +216,27 @@ proptest! {
     fn any_pages_are_rebuilt((pages, bases) in edited_pages()) {
         if let (payload, Some(delta)) = encoded(&pages, &bases) {
             prop_assert_eq!(expanded(&delta, &bases), Ok(payload));
+        }
+    }
+
+    #[test]
+    fn any_patches_are_rebuilt((pages, bases) in edited_pages()) {
+        let mut change = DatabaseChange {
+            database: DATABASE,
+            page_count: 300,
+            pages: Vec::new(),
+            patches: Vec::new(),
+            digests: Some(DigestStep::of(b"-before--after--")),
+        };
+        for (number, page) in pages {
+            change.push(number, PageChange::of(bases.get(&number), page));
+        }
+        let has_patches = !change.patches.is_empty();
+        let sections = [Section::Pages(change)];
+        let payload = payload::encode_pages(&sections);
+        match encode(&payload, &sections, |_, number| bases.get(&number)) {
+            Some(delta) => prop_assert_eq!(expanded(&delta, &bases), Ok(payload)),
+            None => prop_assert!(!has_patches),
         }
     }
 

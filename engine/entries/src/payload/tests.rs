@@ -21,6 +21,7 @@ fn change() -> impl Strategy<Value = DatabaseChange> {
         .prop_map(|(database, page_count, pages, digests)| DatabaseChange {
             digests: digests.map(|bytes| DigestStep::of(&bytes)),
             database: DatabaseId(LogIndex(database)),
+            patches: Vec::new(),
             page_count,
             pages: (1..)
                 .map(PageNumber)
@@ -83,6 +84,7 @@ fn a_long_change_is_a_run_of_parts_that_join_to_it() {
     let page = Page::from([7u8; 4096].as_slice());
     let change = DatabaseChange {
         database: DatabaseId(LogIndex(3)),
+        patches: Vec::new(),
         page_count: 600,
         pages: (1..=600).map(|n| (PageNumber(n), page.clone())).collect(),
         digests: None,
@@ -230,6 +232,7 @@ fn digests_are_laid_out_as_documented() {
     );
     let change = DatabaseChange {
         database,
+        patches: Vec::new(),
         page_count: 2,
         pages: Vec::new(),
         digests: Some(DigestStep::of(&[word(3), word(4)].concat())),
@@ -245,9 +248,58 @@ fn a_one_row_page_fits_one_block_of_the_log() {
     page[3900..].fill(2);
     let change = DatabaseChange {
         database: DatabaseId(LogIndex(1)),
+        patches: Vec::new(),
         page_count: 2,
         pages: vec![(PageNumber(2), Page::from(page.as_slice()))],
         digests: None,
     };
     assert!(encode_changes(&[change], PART_BYTES)[0].1.len() < 500);
+}
+
+/// Pages 1 and 3 are patches, and page 2 is whole.
+fn patched_change() -> DatabaseChange {
+    let base = Page::from(&[7; 512][..]);
+    let patch = |at: usize| {
+        let mut page = base.to_vec();
+        page[at] = 8;
+        Patch::between(&base, &Page::from(&page[..]))
+    };
+    DatabaseChange {
+        database: DatabaseId(LogIndex(1)),
+        page_count: 3,
+        pages: vec![(PageNumber(2), Page::from(&[0; 512][..]))],
+        patches: vec![(PageNumber(1), patch(16)), (PageNumber(3), patch(511))],
+        digests: Some(DigestStep::of(b"-before--after--")),
+    }
+}
+
+#[test]
+fn patches_have_the_documented_bytes_and_survive_the_codec() {
+    let change = patched_change();
+    let payload = encode_changes(std::slice::from_ref(&change), PART_BYTES)
+        .remove(0)
+        .1;
+    let checksum = change.patches[0].1.checksum().to_le_bytes();
+    let header = [1, 0, 0, 0, 2, 0, 0, 0, 20, 0, 0, 0];
+    let first = [
+        &header[..],
+        &checksum,
+        &[1, 0, 1, 0, 8],
+        &[7; 15],
+        &[2, 0, 0, 0, 1],
+    ]
+    .concat();
+    assert_eq!(payload[40..40 + first.len()], first);
+    assert!(is_mostly_patches(&payload));
+    assert_eq!(decode(&payload), Ok(vec![Section::Pages(change)]));
+}
+
+#[test]
+fn patches_without_digests_are_rejected() {
+    let change = DatabaseChange {
+        digests: None,
+        ..patched_change()
+    };
+    let payload = encode_changes(&[change], PART_BYTES).remove(0).1;
+    assert_eq!(decode(&payload), Err(PayloadError::BadField("image kind")));
 }

@@ -2,6 +2,7 @@
 
 use ringlite_raft::{PendingRecord, RECORD_ALIGN};
 
+use ringlite_replica::payload;
 use ringlite_runtime::executor;
 
 /// Shorter writes are not compressed. Their duration is mostly the disk's fixed latency, so
@@ -16,6 +17,11 @@ const SAVING_DIVISOR: usize = 8;
 /// The number of records that are skipped after a failed attempt doubles up to this.
 const BACKOFF_RECORDS_MAX: u32 = 32;
 
+fn is_worth_compressing(record: &PendingRecord) -> bool {
+    let payload = &record.entry().payload;
+    payload.len() >= PAYLOAD_BYTES_MIN && !payload::is_mostly_patches(payload)
+}
+
 /// Compresses the records of a write, and backs off while the data is incompressible.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Compressor {
@@ -29,6 +35,9 @@ impl Compressor {
     /// Compresses those records of one write that benefit from it.
     pub(crate) async fn compress(&mut self, mut records: Vec<PendingRecord>) -> Vec<PendingRecord> {
         let bytes: usize = records.iter().map(PendingRecord::bytes).sum();
+        if bytes < WRITE_BYTES_MIN || !records.iter().any(is_worth_compressing) {
+            return records;
+        }
         if bytes > INLINE_BYTES_MAX && (self.skip_records as usize) < records.len() {
             let mut compressor = *self;
             (*self, records) = executor::unblock(move || {
@@ -36,7 +45,7 @@ impl Compressor {
                 (compressor, records)
             })
             .await;
-        } else if bytes >= WRITE_BYTES_MIN {
+        } else {
             self.compress_each(&mut records);
         }
         records
@@ -44,7 +53,7 @@ impl Compressor {
 
     fn compress_each(&mut self, records: &mut [PendingRecord]) {
         for record in records {
-            if record.entry().payload.len() < PAYLOAD_BYTES_MIN {
+            if !is_worth_compressing(record) {
                 continue;
             }
             if self.skip_records > 0 {

@@ -4,6 +4,7 @@
 //! writes a small slice at a time, waits until the disk has it, and pauses if it is ahead.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, Input, ShardPlace};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
-use ringlite_vfs::{Backfill, CommitPoint, VfsError};
+use ringlite_vfs::{Backfill, CommitPoint, Database, VfsError};
 
 use super::commit_times::Intervals;
 use super::halt::Halt;
@@ -82,12 +83,16 @@ impl Checkpoints {
             Ok(begun) => begun,
             Err(error) => return self.halt.database_failed(&error),
         };
+        let mut has_unverified_pages = sql
+            .database(database)
+            .is_ok_and(Database::has_unverified_pages);
         let this = Rc::clone(self);
         executor::spawn(async move {
             let written = match begun {
-                Some((end, checkpoint)) => {
-                    this.write(database, checkpoint).await.map(|()| Some(end))
-                }
+                Some((end, checkpoint)) => this.write(database, checkpoint).await.map(|has_any| {
+                    has_unverified_pages = has_any;
+                    Some(end)
+                }),
                 None => Ok(None),
             };
             let (end, is_hindered) = match written {
@@ -110,14 +115,15 @@ impl Checkpoints {
                 database,
                 end,
                 is_hindered,
+                has_unverified_pages,
             });
         })
         .detach();
     }
 
     /// Writes, publishes and syncs a checkpoint. If the shard stops first, its next start replays
-    /// the log instead.
-    async fn write(&self, database: DatabaseId, mut checkpoint: Backfill) -> Result<(), Failure> {
+    /// the log instead. Returns whether the file has unverified pages.
+    async fn write(&self, database: DatabaseId, mut checkpoint: Backfill) -> Result<bool, Failure> {
         loop {
             let pace = self.replica.with(|it| it.checkpoint_pace(database));
             let (written, all) = checkpoint.progress();
@@ -137,8 +143,8 @@ impl Checkpoints {
             let written = executor::unblock_write(move || write_slice(checkpoint, pages)).await;
             self.writes.end();
             match written? {
-                Some(unfinished) => checkpoint = unfinished,
-                None => return Ok(()),
+                ControlFlow::Continue(unfinished) => checkpoint = unfinished,
+                ControlFlow::Break(has_unverified_pages) => return Ok(has_unverified_pages),
             }
         }
     }
@@ -155,12 +161,17 @@ impl Checkpoints {
     }
 }
 
-/// Writes one slice to the disk. Returns the checkpoint unless it is complete. This blocks.
-fn write_slice(mut checkpoint: Backfill, pages: usize) -> Result<Option<Backfill>, Failure> {
+/// Writes one slice to the disk. Returns the checkpoint or, once it is complete, whether the file
+/// has unverified pages. This blocks.
+fn write_slice(
+    mut checkpoint: Backfill,
+    pages: usize,
+) -> Result<ControlFlow<bool, Backfill>, Failure> {
     let (before, _) = checkpoint.progress();
     if !checkpoint.write_slice(pages).map_err(Failure::Write)? {
         checkpoint.publish();
-        return checkpoint.sync().map(|()| None).map_err(Failure::Sync);
+        checkpoint.sync().map_err(Failure::Sync)?;
+        return Ok(ControlFlow::Break(checkpoint.has_unverified_pages()));
     }
     let (written, all) = checkpoint.progress();
     // After the last page, each slice truncates the file.
@@ -168,5 +179,6 @@ fn write_slice(mut checkpoint: Backfill, pages: usize) -> Result<Option<Backfill
         true => checkpoint.sync(),
         false => checkpoint.write_back(),
     };
-    synced.map(|()| Some(checkpoint)).map_err(Failure::Sync)
+    synced.map_err(Failure::Sync)?;
+    Ok(ControlFlow::Continue(checkpoint))
 }

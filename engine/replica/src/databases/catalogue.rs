@@ -163,11 +163,14 @@ impl DatabaseState {
         self.logged().map_or(0, |end| end.total_frames())
     }
 
-    /// The bytes of its frames that are neither checkpointed nor pruned, without those of the
+    /// The memory of its frames that are neither checkpointed nor pruned, without those of the
     /// batch.
     pub(super) fn retained_bytes(&self) -> u64 {
-        let released = self.file.retention.released_frames;
-        self.bytes_of(self.total_frames().saturating_sub(released))
+        let retention = self.file.retention;
+        let frames = self
+            .total_frames()
+            .saturating_sub(retention.released_frames);
+        self.bytes_of(frames).saturating_sub(retention.saved_bytes)
     }
 
     /// The same without the first large transaction, since a single one is no reason to block

@@ -332,7 +332,7 @@ impl Databases {
     fn needed_by_others(&self, context: &Context, inputs: &CheckpointInputs<'_>) -> LogIndex {
         // Members that lag by more than the window get a snapshot instead.
         let matched = context.raft.status().matched_by_all;
-        let members = matched.max(context.log_window.start());
+        let members = matched.max(self.end_of_retention(context));
         let members = members.max(context.compactable_for_space(inputs.has_settled));
         // While its files are incomplete, only its log has what this node has acknowledged.
         let is_incomplete = self.catalogue.has_incomplete_file();
@@ -435,6 +435,11 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
     if state.is_wrong() && !needs_checkpoint_while_wrong(context, state) {
         return false;
     }
+    // Until then patches may not match their bases. Without a leader to send the missing entries,
+    // the node may have been recovered, and then needs those bases.
+    if bound < file.first_target && !follows_another(context) && !context.is_flushing {
+        return false;
+    }
     if let Some(large) = file.lacks_large() {
         return large <= bound;
     }
@@ -448,11 +453,14 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
     waiting_bytes > 0 && is_due()
 }
 
+fn follows_another(context: &Context) -> bool {
+    (context.raft.leader()).is_some_and(|leader| leader != context.raft.id())
+}
+
 /// After a checkpoint into a wrong file, the right one would lack those entries if it were put
 /// back. So it waits until another leader's writes fill the memory or the log.
 fn needs_checkpoint_while_wrong(context: &Context, state: &DatabaseState) -> bool {
-    let follows = (context.raft.leader()).is_some_and(|leader| leader != context.raft.id());
-    follows
+    follows_another(context)
         && (state.pending_bytes() >= context.config.checkpoint_bytes
             || state.retained_bytes() >= context.config.wal_bytes_due()
             || state.file.lacks_large().is_some()

@@ -30,6 +30,11 @@ pub(super) struct FileState {
     pub(super) applied: LogIndex,
     /// The file may hold parts of the entries up to here.
     pub(super) target: LogIndex,
+    /// Its `target` when it was opened. Until a checkpoint has reached that, patches may meet
+    /// bases with parts of later entries.
+    pub(super) first_target: LogIndex,
+    /// Whether a checkpoint has written a page that failed its checksum.
+    pub(super) has_unverified_pages: bool,
     /// The state after each committed entry that changed the database and is not checkpointed yet.
     ends: VecDeque<(LogIndex, CommitPoint)>,
     /// Frames of the WAL up to here are in the file.
@@ -65,6 +70,7 @@ impl FileState {
         Self {
             applied,
             target,
+            first_target: target,
             ..Self::default()
         }
     }

@@ -62,6 +62,7 @@ impl Sending {
             database: self.offer.database,
             page_count: self.offer.page_count,
             pages: pages.into_iter().collect(),
+            patches: Vec::new(),
             digests: None,
         }
     }

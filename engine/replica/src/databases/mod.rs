@@ -15,6 +15,7 @@ mod restores;
 mod snapshot;
 mod staged_pages;
 mod survey;
+mod unverified;
 
 use std::collections::BTreeSet;
 

@@ -67,6 +67,7 @@ impl Databases {
             Some(last) if last.database == change.database => {
                 last.page_count = change.page_count;
                 last.pages.extend(change.pages);
+                last.patches.extend(change.patches);
             }
             _ => self.parts.push(change),
         }
@@ -81,6 +82,16 @@ impl Databases {
         };
         let state = self.catalogue.get(database);
         state.is_some_and(|state| !is_in_file(state)) && !self.ended.contains(&database)
+    }
+
+    /// Handles a committed entry that accepts the file of a database as it is. The file may then
+    /// hold parts of entries that a recovery has lost.
+    pub(crate) fn accept_file(&self, context: &mut Context, database: DatabaseId, index: LogIndex) {
+        let state = self.catalogue.get(database);
+        let is_torn = state.is_some_and(|it| it.file.applied < it.file.first_target);
+        if is_torn && self.lacks(database, index) {
+            (context.effects).push_back(DatabaseEffect::PreferFile { database, index }.into());
+        }
     }
 
     /// The first applied entry of a transaction whose last entry is not applied yet.

@@ -13,6 +13,9 @@ use crate::{Config, DatabaseEffect, DatabaseId};
 /// A checkpoint is postponed until its frames, dropped or not, are at most this many times the
 /// memory for them. This bounds the log that is replayed after a crash.
 const FRAMES_PER_MEMORY: u64 = 8;
+/// The same for patches, which take a fifth of the log. Each frame also takes about 100 bytes of
+/// memory that are not counted, so this does not apply to WALs that share their memory.
+const PATCHED_FRAMES_PER_MEMORY: u64 = 16;
 /// A WAL is pruned this many times for each `checkpoint_bytes` of frames.
 const PRUNES_PER_CHECKPOINT: u64 = 4;
 
@@ -21,14 +24,20 @@ impl DatabaseState {
     /// is full.
     ///
     /// It should not if nearly all frames are superseded: it is cheap, and keeps recovery and
-    /// wal-index lookups short. Nor if nearly none are: waiting would save nothing.
+    /// wal-index lookups short. Nor if nearly all are whole pages that are still needed: waiting
+    /// would save nothing.
     pub(super) fn postpones_checkpoint(&self, config: &Config) -> bool {
         let (written, retention) = (self.file.written_frames, self.file.retention);
         let examined = retention.horizon.saturating_sub(written);
         let dropped = retention.released_frames.saturating_sub(written);
+        let saved = retention.saved_bytes / self.bytes_of(1);
         let margin = examined / 8;
-        self.pending_bytes() / FRAMES_PER_MEMORY < config.wal_bytes_due()
-            && margin < dropped
+        let frames_per_memory = match saved > 0 && config.shared_wal_bytes.is_none() {
+            true => PATCHED_FRAMES_PER_MEMORY,
+            false => FRAMES_PER_MEMORY,
+        };
+        self.pending_bytes() / frames_per_memory < config.wal_bytes_due()
+            && margin < dropped + saved
             && dropped < examined - margin
     }
 }
@@ -65,9 +74,15 @@ impl Databases {
         let bound = self.checkpoint_bound(context);
         if let Some(state) = self.catalogue.get_mut(database) {
             let ends = state.file.begin_prune(bound);
-            context
-                .effects
-                .push_back(DatabaseEffect::PruneWal { database, ends }.into());
+            // Memory that the WALs share is not spent on caches.
+            let config = &context.config;
+            let cache_limit_bytes = config.shared_wal_bytes.map_or(config.wal_bytes_max, |_| 0);
+            let effect = DatabaseEffect::PruneWal {
+                database,
+                ends,
+                cache_limit_bytes,
+            };
+            context.effects.push_back(effect.into());
         }
     }
 

@@ -1,8 +1,9 @@
 //! Page deltas: entries travel as the differences to the previous images of their pages.
 //!
 //! The leader encodes each entry once. A follower rebuilds the payload from its own images and
-//! verifies a checksum before Raft sees the entry. So logs hold whole pages, and nothing here is
-//! needed for safety except that checksum: after any failure the leader sends whole pages.
+//! verifies a checksum before Raft sees the entry. So nothing here is needed for safety except
+//! that checksum: after any failure the leader sends entries as they are logged, which the code
+//! calls *whole pages*, although they may have patches.
 //! `docs/internals/deltas.md` has the design.
 
 mod message;

@@ -12,7 +12,7 @@ use super::{BasePage, Bases, Delta, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Databases;
-use crate::payload::Section;
+use crate::payload::{PageChange, Section};
 
 /// Appends beyond this many are dropped while they wait. The leader's window bounds their
 /// size.
@@ -152,11 +152,19 @@ impl Deltas {
         let unapplied = &mut receiving.unapplied;
         unapplied.advance(&context.raft, visible, entry.index.prev());
         let catalogue = &databases.catalogue;
-        let pages = delta.bases().map(|(database, number)| BasePage {
-            database,
-            number,
-            at: catalogue.get(database).and_then(|state| state.applied()),
-            image: unapplied.image(database, number).cloned(),
+        let pages = delta.bases().map(|(database, number)| {
+            let (image, unapplied) = match unapplied.change(database, number).cloned() {
+                Some(PageChange::Whole(page)) => (Some(page), None),
+                Some(PageChange::Patch(patch)) => (None, Some(patch)),
+                None => (None, None),
+            };
+            BasePage {
+                database,
+                number,
+                at: catalogue.get(database).and_then(|state| state.applied()),
+                image,
+                unapplied,
+            }
         });
         receiving.iteration_bytes += delta.page_bytes();
         let bases = Bases::new(entry.id(), Reader::Follower, pages.collect());
@@ -193,6 +201,7 @@ impl Deltas {
             };
             return self.read_bases(context, bases);
         }
+        bases.add_unapplied();
         self.finish_expansion(context, &delta, &bases);
         self.expand_waiting(context, databases);
     }

@@ -50,6 +50,11 @@ impl Deltas {
         self.sending.is_loopback = members.iter().all(is_loopback);
     }
 
+    /// Whether the links are known to carry patches faster than their deltas can be made.
+    pub(crate) fn has_fast_links(&self) -> bool {
+        self.sending.is_loopback
+    }
+
     /// Requests the bases of the entries from `first` on, which were just proposed and hold
     /// `page_bytes`. The catalogue must not know of them yet, so that it names the state before.
     pub(crate) fn request_bases(
@@ -69,6 +74,9 @@ impl Deltas {
         }
         let indexes = (first.0..=context.raft.last().0).map(LogIndex);
         for entry in indexes.filter_map(|index| context.raft.entry(index)) {
+            if self.has_fast_links() && payload::is_mostly_patches(&entry.payload) {
+                continue;
+            }
             let sections = payload::decode(&entry.payload).unwrap_or_default();
             let mut pages = Vec::new();
             for change in sections.iter().filter_map(Section::change) {
@@ -77,11 +85,12 @@ impl Deltas {
                 let at = state.and_then(|state| state.logged());
                 // A follower may not have applied the creation of an empty database yet.
                 if at.is_some_and(|at| at.page_count() > 1) {
-                    pages.extend(change.pages.iter().map(|&(number, _)| BasePage {
+                    pages.extend(change.page_changes().map(|(number, _)| BasePage {
                         database,
                         number,
                         at,
                         image: None,
+                        unapplied: None,
                     }));
                 }
             }

@@ -1,13 +1,13 @@
-//! The newest image of each page in the entries that a follower has logged but not yet applied.
-//! These take precedence over the databases as bases.
+//! The combined change to each page by the entries that a follower has logged but not yet applied.
+//! Bases include these changes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use ringlite_raft::{EntryId, EntryKind, LogIndex, Raft};
-use ringlite_vfs::{Page, PageNumber, PageSize};
+use ringlite_vfs::{PageNumber, PageSize};
 
 use crate::DatabaseId;
-use crate::payload::{self, Section};
+use crate::payload::{self, PageChange, Section};
 
 /// Beyond this many bytes the older images are dropped, and their deltas fail.
 const BYTES_MAX: usize = 32 << 20;
@@ -18,8 +18,8 @@ const DECODED_ENTRIES_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Unapplied {
-    /// Each with the entry that it comes from.
-    pages: BTreeMap<(DatabaseId, PageNumber), (LogIndex, Page)>,
+    /// Each with the last entry that it includes.
+    pages: BTreeMap<(DatabaseId, PageNumber), (LogIndex, PageChange)>,
     bytes: usize,
     /// The last entry that was added.
     last: Option<EntryId>,
@@ -28,12 +28,12 @@ pub(super) struct Unapplied {
 }
 
 impl Unapplied {
-    pub(super) fn image(&self, database: DatabaseId, number: PageNumber) -> Option<&Page> {
+    pub(super) fn change(&self, database: DatabaseId, number: PageNumber) -> Option<&PageChange> {
         self.pages.get(&(database, number)).map(|(_, page)| page)
     }
 
     /// Brings the images to the state after the entry `up_to`, given that the databases hold
-    /// everything up to `visible`. Entries that arrived with whole pages are decoded only now.
+    /// everything up to `visible`. Entries that arrived without a delta are decoded only now.
     pub(super) fn advance(&mut self, raft: &Raft, visible: LogIndex, up_to: LogIndex) {
         let is_valid = |last: &EntryId| {
             (visible..=up_to).contains(&last.index) && raft.entry_id(last.index) == Some(*last)
@@ -69,11 +69,19 @@ impl Unapplied {
         }
         self.last = Some(entry);
         for change in sections.iter().filter_map(Section::change) {
-            for (number, page) in &change.pages {
-                self.bytes += page.len();
-                let key = (change.database, *number);
-                let replaced = self.pages.insert(key, (entry.index, page.clone()));
-                self.bytes -= replaced.map_or(0, |(_, page)| page.len());
+            for (number, later) in change.page_changes() {
+                let key = (change.database, number);
+                let combined = match self.pages.remove(&key) {
+                    Some((_, earlier)) => {
+                        self.bytes -= earlier.bytes();
+                        earlier.then(later)
+                    }
+                    None => Some(later),
+                };
+                if let Some(combined) = combined {
+                    self.bytes += combined.bytes();
+                    self.pages.insert(key, (entry.index, combined));
+                }
             }
         }
         if self.decoded.len() == DECODED_ENTRIES_MAX {
@@ -94,7 +102,7 @@ impl Unapplied {
     /// Drops the images that the databases now hold.
     pub(super) fn forget_up_to(&mut self, visible: LogIndex) {
         let applied = self.pages.extract_if(.., |_, (index, _)| *index <= visible);
-        self.bytes -= applied.map(|(_, (_, page))| page.len()).sum::<usize>();
+        self.bytes -= applied.map(|(_, (_, page))| page.bytes()).sum::<usize>();
         self.decoded.retain(|(id, _)| id.index > visible);
     }
 }

@@ -214,6 +214,10 @@ impl Replica {
                 (self.databases.catalogue).digest_requested(&mut self.context, database, index);
             }
             DatabaseAct::SetDigest { database, digest } => {
+                if digest.is_none() {
+                    self.databases
+                        .accept_file(&mut self.context, database, index);
+                }
                 self.databases.catalogue.digest_set(database, index, digest);
             }
         }

@@ -27,6 +27,7 @@ impl Replica {
         self.context
             .effects
             .push_back(DatabaseEffect::SetWritable(true).into());
+        self.choose_page_format();
     }
 
     /// Handles the loss of leadership: speculative state must not reach clients, and is rolled

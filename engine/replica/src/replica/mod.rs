@@ -35,6 +35,8 @@ pub struct Replica {
     applies_later: bool,
     /// Whether this node is the leader.
     leading: bool,
+    /// Whether the runtime was last told to capture bases.
+    logs_patches: bool,
     speculation: Speculation,
     clients: Clients,
     databases: Databases,
@@ -63,8 +65,8 @@ impl Replica {
         let mut replica = Self {
             context: Context::new(config, raft, base),
             applies_later: false,
-
             leading: false,
+            logs_patches: false,
             speculation: Speculation::default(),
             clients: Clients::default(),
             databases: Databases::new(base),
@@ -211,9 +213,14 @@ impl Replica {
                 database,
                 end,
                 is_hindered,
+                has_unverified_pages,
             } => self.step_checkpoint(|databases, context, inputs| {
+                databases.note_unverified_pages(database, has_unverified_pages);
                 databases.checkpointed(context, inputs, database, end, is_hindered)
             }),
+            Input::PagesVerified { database } => {
+                self.databases.note_unverified_pages(database, false);
+            }
             Input::WalRestarted {
                 database,
                 is_restarted,
@@ -354,6 +361,8 @@ impl Replica {
             .take_expired_reads(&self.context);
         self.forward_reads(expired);
         self.watch_files();
+        self.choose_page_format();
+        self.databases.watch_unverified_pages(&mut self.context);
         self.databases.release_holds(&mut self.context);
         self.databases.share_wal_memory(&mut self.context);
         self.drive_checkpoints();

@@ -2,18 +2,33 @@
 
 use bytes::Bytes;
 use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
-use ringlite_vfs::Capture;
+use ringlite_vfs::{Capture, Reach};
 
 use super::Replica;
+use crate::batch::EntryLimits;
 use crate::positions::Positions;
 use crate::request::RequestId;
 use crate::writes::Records;
-use crate::{DatabaseId, payload};
+use crate::{DatabaseEffect, DatabaseId, payload};
 
 /// The first format level at which large transactions enter the log in chunks.
 const CHUNKS_LEVEL: FormatLevel = FormatLevel(2);
 
 impl Replica {
+    /// Has captures include their bases while entries may have patches.
+    ///
+    /// A sole voter logs whole pages, because no other member need have an intact base.
+    pub(super) fn choose_page_format(&mut self) {
+        let context = &mut self.context;
+        let logs_patches = context.serving
+            && context.format_level() >= FormatLevel::CONTENT_DIGESTS
+            && !context.is_sole_voter();
+        if std::mem::replace(&mut self.logs_patches, logs_patches) != logs_patches {
+            let reach = logs_patches.then_some(Reach::RecentlyRead);
+            (context.effects).push_back(DatabaseEffect::CaptureBases(reach).into());
+        }
+    }
+
     /// Adds the captures that the run of `finder` returned, or that were taken between runs.
     pub(super) fn all_captured(
         &mut self,
@@ -74,9 +89,13 @@ impl Replica {
             .propose_discards(&mut self.context, &mut self.speculation);
         let first = self.context.raft.last().next();
         let part_bytes = self.context.config.part_bytes;
+        let limits = EntryLimits {
+            part_bytes,
+            has_deltas: !self.deltas.has_fast_links(),
+        };
         let logged = |database| self.databases.catalogue.logged_digest(database);
         let mut sealed = match allows_chunks {
-            true => self.speculation.seal_next(part_bytes, &logged),
+            true => self.speculation.seal_next(limits, &logged),
             false => self.speculation.seal_all(part_bytes, &logged),
         };
         let mut parts = std::mem::take(&mut sealed.parts);

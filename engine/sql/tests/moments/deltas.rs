@@ -1,6 +1,6 @@
 //! Page deltas between a leader and a follower, both with real SQL.
 
-use ringlite_raft::{FormatLevel, Message, NodeId};
+use ringlite_raft::{Entry, FormatLevel, Message, NodeId};
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::{Attempt, Request, Source, Work};
 use ringlite_replica::writes::WriteIds;
@@ -155,7 +155,10 @@ fn a_corrupt_base_costs_one_resend_with_appends_in_flight() {
     let [Message::Application { body, .. }] = &resent[..] else {
         panic!("{} messages", resent.len());
     };
-    assert!((3_000..6_000).contains(&body.len()), "one whole page");
+    let entries = pair.leader.appends.iter().flat_map(|it| &it.entries);
+    let has_payload = |it: &&Entry| body.windows(it.payload.len()).any(|at| at == it.payload);
+    let logged = entries.rev().take(5).filter(has_payload).count();
+    assert_eq!(logged, 1, "one entry as it is logged");
     pair.follower.handle_inputs([receive(1, resent[0].clone())]);
     pair.assert_caught_up(4, 0, 1);
 }

@@ -273,6 +273,7 @@ fn page_of_leader(index: u64, database: DatabaseId) -> Input {
     let page_one = ringlite_vfs::first_page(PageSize::DEFAULT);
     let change = DatabaseChange {
         database,
+        patches: Vec::new(),
         page_count: 1,
         pages: vec![(PageNumber(1), Page::from(page_one.as_slice()))],
         digests: None,
@@ -362,6 +363,7 @@ fn a_missing_file_is_not_repaired_during_a_large_transaction() {
     assert!(node.replica().wrong_file(database).is_some());
     let chunk = ringlite_replica::payload::encode_ahead(&[DatabaseChange {
         database,
+        patches: Vec::new(),
         page_count: 0,
         pages: vec![(PageNumber(2), Page::from(&[2; 4096][..]))],
         digests: None,

@@ -336,6 +336,8 @@ impl TestNode {
                     database,
                     end,
                     is_hindered: self.sql.is_pinned(database),
+                    has_unverified_pages: (self.sql.database(database))
+                        .is_ok_and(|it| it.has_unverified_pages()),
                 };
                 if self.syncs_slowly {
                     self.synced = Some(written);

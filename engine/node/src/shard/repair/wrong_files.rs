@@ -126,7 +126,7 @@ impl Repairs {
             .filter(|_| !self.halt.is_raised())
             .ok_or_else(incomplete)?;
         if file.commit_point.is_none() {
-            let created = (self.sql.borrow_mut()).create_database(id, &file.name, file.page_size);
+            let created = self.sql.borrow_mut().create_for_repair(&file);
             let opened = created.map_err(|error| self.write_failed(&error))?;
             self.replica.step(opened);
         }

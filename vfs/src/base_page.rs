@@ -1,6 +1,7 @@
 //! The previous images of pages, as bases for patches and deltas. A base that is not readily
 //! available is simply missing.
 
+use crate::capture::Base;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::frames::{Image, NewestFrame};
@@ -10,6 +11,10 @@ use crate::main_file::Reach;
 use crate::page::{Page, PageNumber};
 use crate::patch::Patch;
 use crate::registration::Vfs;
+
+/// A page that changes again within this many frames, such as the last leaf of a table, stays whole
+/// in the WAL. Its next frame will soon supersede this one, so a patch would save no memory.
+const HOT_FRAMES: u32 = 8;
 
 impl Vfs {
     /// Makes captures include the [bases](crate::Capture::bases) that are within `reach`, or none.
@@ -51,11 +56,12 @@ impl DatabaseInner {
         before: &IndexHeader,
         newest: &[NewestFrame],
         pages: &[(PageNumber, Page)],
-    ) -> Vec<(PageNumber, Page)> {
+    ) -> Vec<(PageNumber, Base)> {
         let Some(reach) = *lock(&self.vfs.reach_of_bases) else {
             return Vec::new();
         };
-        let patch_of = |(&NewestFrame { number, frame }, (_, page)): (_, &(_, Page))| {
+        let mut patches = Vec::new();
+        let base_of = |(&NewestFrame { number, frame }, (_, page)): (_, &(_, Page))| {
             // Beyond the previous size, the WAL and the file may have remains of a larger database.
             if number.0 > before.page_count() {
                 return None;
@@ -65,11 +71,17 @@ impl DatabaseInner {
                 return None;
             }
             let in_file = || self.file.checked_page(number, reach);
-            let base = self.page_within(epoch, (number, previous), reach, in_file)?;
-            let patch = Patch::with_checksum(&base, page, epoch.frames.checksum(frame).ok()??);
-            (patch.is_small(page.len())).then_some(((number, base), (frame, patch, previous)))
+            let image = self.page_within(epoch, (number, previous), reach, in_file)?;
+            if previous.is_some_and(|previous| frame - previous <= HOT_FRAMES) {
+                return Some((number, Base { image, patch: None }));
+            }
+            let patch = Patch::with_checksum(&image, page, epoch.frames.checksum(frame).ok()??);
+            let patch = Some(patch).filter(|patch| patch.is_small(page.len()))?;
+            patches.push((frame, patch.clone(), previous));
+            let patch = Some(patch);
+            Some((number, Base { image, patch }))
         };
-        let (bases, patches) = newest.iter().zip(pages).filter_map(patch_of).unzip();
+        let bases = newest.iter().zip(pages).filter_map(base_of).collect();
         epoch.frames.attach_patches(patches);
         bases
     }

@@ -8,7 +8,18 @@ use crate::epoch::Epoch;
 use crate::header::CommitPoint;
 use crate::lock;
 use crate::page::{Page, PageNumber};
+use crate::patch::Patch;
 use crate::sync::atomic::Ordering;
+
+/// What a capture knows of a page's previous state.
+#[derive(Clone, Debug)]
+pub struct Base {
+    /// The verified image before the commits.
+    pub image: Page,
+    /// The patch from that image to the captured one, unless the page is likely to change again
+    /// before one is needed.
+    pub patch: Option<Patch>,
+}
 
 /// The changes that were committed since the last capture.
 #[derive(Clone, Debug)]
@@ -16,10 +27,9 @@ pub struct Capture {
     /// The last image of each changed page, sorted by page number. It omits pages above
     /// `page_count`, which a transaction may have written before it shrank the database.
     pub pages: Vec<(PageNumber, Page)>,
-    /// The images of some of these pages before the commits, sorted by page number, for their
-    /// [patches](crate::Patch). Empty unless [`Vfs::capture_bases`](crate::Vfs::capture_bases) has
-    /// asked for them.
-    pub bases: Vec<(PageNumber, Page)>,
+    /// The bases of some of these pages, sorted by page number. Empty unless
+    /// [`Vfs::capture_bases`](crate::Vfs::capture_bases) has asked for them.
+    pub bases: Vec<(PageNumber, Base)>,
     /// The size of the database after the last of these commits, in pages.
     pub page_count: u32,
     /// The last of these commits.

@@ -133,7 +133,7 @@ mod wal_index;
 mod wal_position;
 
 pub use background::spawn_aside;
-pub use capture::Capture;
+pub use capture::{Base, Capture};
 pub use checkpoint::Backfill;
 pub use closed_file::{holds_data, is_companion, seems_to_match_checksums};
 pub use commit_note::CommitNote;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ringlite_raft::EntryKind;
-use ringlite_vfs::{Capture, CommitNote, CommitPoint, ContentDigest, Page, PageNumber};
+use ringlite_vfs::{Base, Capture, CommitNote, CommitPoint, ContentDigest, Page, PageNumber};
 
 use crate::DatabaseId;
 use crate::payload::{DatabaseChange, DigestStep, PageChange, encode_ahead, encode_changes};
@@ -25,8 +25,9 @@ const RECORDS_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 struct PendingChange {
     pages: BTreeMap<PageNumber, Page>,
-    /// The images of some of those pages before the first transaction. They are logged as patches.
-    bases: BTreeMap<PageNumber, Page>,
+    /// The bases of some of those pages, from before the first transaction. They are logged as
+    /// patches.
+    bases: BTreeMap<PageNumber, Base>,
     page_bytes: usize,
     page_count: u32,
     end: CommitPoint,
@@ -51,6 +52,10 @@ impl PendingChange {
             self.page_bytes -= gone.values().map(|page| page.len()).sum::<usize>();
             self.bases.split_off(&PageNumber(page_count + 1));
         }
+        for (number, _) in &pages {
+            // The patch of the first transaction no longer leads to the last image.
+            (self.bases.entry(*number)).and_modify(|base| base.patch = None);
+        }
         let is_first = |(number, _): &(_, _)| !self.pages.contains_key(number);
         self.bases.extend(bases.into_iter().filter(is_first));
         for (number, page) in pages {
@@ -68,12 +73,13 @@ impl PendingChange {
     }
 
     fn page_changes(&self) -> impl Iterator<Item = (PageNumber, PageChange)> {
-        let pages = self.pages.iter();
-        pages.map(|(number, page)| {
-            (
-                *number,
-                PageChange::of(self.bases.get(number), page.clone()),
-            )
+        self.pages.iter().map(|(number, page)| {
+            let base = self.bases.get(number);
+            let change = match base.and_then(|base| base.patch.clone()) {
+                Some(patch) => PageChange::Patch(patch),
+                None => PageChange::of(base.map(|base| &base.image), page.clone()),
+            };
+            (*number, change)
         })
     }
 

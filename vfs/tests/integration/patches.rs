@@ -70,7 +70,9 @@ impl Pair {
         for (number, base) in &capture.bases {
             let place = capture.pages.iter().position(|(at, _)| at == number);
             let (_, page) = capture.pages.remove(place.unwrap());
-            patches.push((*number, Patch::between(base, &page)));
+            let patch = Patch::between(&base.image, &page);
+            assert!(base.patch.as_ref().is_none_or(|known| *known == patch));
+            patches.push((*number, patch));
         }
         let entry = Entry {
             pages: capture.pages,

@@ -312,21 +312,45 @@ impl MainFile {
         let _replacing = lock(&self.replacing);
         let block = self.read_checksums(block_of(pages[0].number))?;
         let mut written = Vec::with_capacity(pages.len());
-        let result = pages.iter().try_for_each(|it| {
+        let mut runs = pages.chunk_by(|a, b| a.number.0 + 1 == b.number.0);
+        let result = runs.try_for_each(|run| {
             // If the write fails, a later read from the file reports the bad page.
-            let result = self.file.write_all_at(&it.page, self.offset_of(it.number));
-            let key = (self.number, it.number);
-            self.pool.note_recent(key);
-            match it.is_verified {
-                true => self.pool.update(key, self.page_size, &it.page),
-                false => self.pool.forget(key, self.page_size),
+            let (count, result) = self.write_run(run);
+            for it in run {
+                let key = (self.number, it.number);
+                self.pool.note_recent(key);
+                match it.is_verified && result.is_ok() {
+                    true => self.pool.update(key, self.page_size, &it.page),
+                    false => self.pool.forget(key, self.page_size),
+                }
             }
-            result.map(|()| written.push((it.number, it.checksum)))
+            written.extend(run[..count].iter().map(|it| (it.number, it.checksum)));
+            result
         });
         // The pages before a failed one must be valid too.
         let sums_result = self.sums.write(block, &written, self.page_count());
         result.map_err(|source| VfsError::io("write", &self.path, source))?;
         sums_result
+    }
+
+    /// Writes adjacent pages together. Also returns how many of them are complete.
+    fn write_run(&self, run: &[PageWrite]) -> (usize, io::Result<()>) {
+        let bytes = Vec::from_iter(run.iter().map(|it| &it.page[..])).concat();
+        let (offset, mut done) = (self.offset_of(run[0].number), 0);
+        while done < bytes.len() {
+            let error = match self.file.write_at(&bytes[done..], offset + done as u64) {
+                Ok(0) => io::ErrorKind::WriteZero.into(),
+                Ok(count) => {
+                    done += count;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if error.kind() != io::ErrorKind::Interrupted {
+                return (done / self.page_size.as_usize(), Err(error));
+            }
+        }
+        (run.len(), Ok(()))
     }
 
     /// Writes a page without its checksum, so it counts as corrupt until [`MainFile::confirm`].

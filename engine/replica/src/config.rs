@@ -69,11 +69,14 @@ pub struct Config {
     /// A checkpoint starts when this many bytes of frames are pending, unless pruning makes it
     /// worth waiting.
     pub checkpoint_bytes: u64,
+    /// A WAL is pruned at least after this many bytes of frames, so that new frames reuse memory
+    /// that the processor still caches.
+    pub prune_bytes_max: u64,
     /// After this long without a commit, a database is checkpointed however little is pending.
     pub checkpoint_ticks_max: u64,
     /// The memory for the frames of a WAL that are neither checkpointed nor pruned. Checkpoints are
-    /// timed to stay near it. A WAL is also restarted once it has this many bytes of checkpointed
-    /// frames.
+    /// timed to stay near it, or near one and a half times that with patches. A WAL is also
+    /// restarted once it has this many bytes of checkpointed frames.
     pub wal_bytes_max: u64,
     /// If set, the size of a WAL, which shrinks while all WALs together take more than twice that.
     pub shared_wal_bytes: Option<u64>,
@@ -114,6 +117,7 @@ impl Config {
             delta_bytes_max: 16 << 20,
             part_bytes: payload::PART_BYTES,
             checkpoint_bytes: WAL_BYTES_DEFAULT / 4,
+            prune_bytes_max: 256 << 10,
             checkpoint_ticks_max: 500,
             wal_bytes_max: WAL_BYTES_DEFAULT,
             shared_wal_bytes: None,
@@ -122,12 +126,6 @@ impl Config {
             log_window_bytes: LOG_WINDOW_BYTES_DEFAULT,
             log_held_bytes_max: LOG_HELD_BYTES_MAX,
         }
-    }
-
-    /// The memory in a WAL at which its checkpoint starts at the latest. The rest of
-    /// `wal_bytes_max` is for the commits that arrive meanwhile.
-    pub(crate) fn wal_bytes_due(&self) -> u64 {
-        self.wal_bytes_max - self.wal_bytes_max / 8
     }
 
     /// Sets the limits that derive from the size of a WAL.

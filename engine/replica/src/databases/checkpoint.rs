@@ -446,7 +446,7 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
     let waiting_bytes = state.bytes_of(file.waiting_frames(bound));
     let is_due = || {
         (waiting_bytes >= config.checkpoint_bytes && !state.postpones_checkpoint(config))
-            || state.retained_bytes() >= config.wal_bytes_due()
+            || state.retained_bytes() >= state.wal_bytes_due(config)
             || file.is_overdue(context.now, config.checkpoint_ticks_max)
             || is_urgent(context, state)
     };
@@ -462,7 +462,7 @@ fn follows_another(context: &Context) -> bool {
 fn needs_checkpoint_while_wrong(context: &Context, state: &DatabaseState) -> bool {
     follows_another(context)
         && (state.pending_bytes() >= context.config.checkpoint_bytes
-            || state.retained_bytes() >= context.config.wal_bytes_due()
+            || state.retained_bytes() >= state.wal_bytes_due(&context.config)
             || state.file.lacks_large().is_some()
             || pending_log_bytes(context, state) >= context.log_budget_bytes() / 2)
 }

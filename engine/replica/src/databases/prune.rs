@@ -13,13 +13,37 @@ use crate::{Config, DatabaseEffect, DatabaseId};
 /// A checkpoint is postponed until its frames, dropped or not, are at most this many times the
 /// memory for them. This bounds the log that is replayed after a crash.
 const FRAMES_PER_MEMORY: u64 = 8;
-/// The same for patches, which take a fifth of the log. Each frame also takes about 100 bytes of
-/// memory that are not counted, so this does not apply to WALs that share their memory.
+/// The same for patches, which take a sixth of the log.
 const PATCHED_FRAMES_PER_MEMORY: u64 = 16;
+/// A checkpoint is cheap if it writes at most this fraction of its frames.
+const CHEAP_DIVISOR: u64 = 8;
+/// The same for patches, next to whose small log a checkpoint weighs more.
+const PATCHED_CHEAP_DIVISOR: u64 = 32;
+/// A WAL counts as patched if patches save this fraction of `checkpoint_bytes`.
+const PATCHED_SAVING_DIVISOR: u64 = 32;
 /// A WAL is pruned this many times for each `checkpoint_bytes` of frames.
 const PRUNES_PER_CHECKPOINT: u64 = 4;
 
 impl DatabaseState {
+    /// Whether checkpoints are made rarer, because they would write more than the patches in the
+    /// log. That takes memory, of which about 100 bytes per frame are not counted. So it does not
+    /// apply to WALs that share their memory.
+    fn is_patched(&self, config: &Config) -> bool {
+        config.shared_wal_bytes.is_none()
+            && self.file.retention.saved_bytes > config.checkpoint_bytes / PATCHED_SAVING_DIVISOR
+    }
+
+    /// The memory for its WAL.
+    fn wal_bytes_max(&self, config: &Config) -> u64 {
+        config.wal_bytes_max + u64::from(self.is_patched(config)) * (config.wal_bytes_max / 2)
+    }
+
+    /// The memory in its WAL at which a checkpoint starts at the latest. The rest is for the
+    /// commits that arrive meanwhile.
+    pub(super) fn wal_bytes_due(&self, config: &Config) -> u64 {
+        self.wal_bytes_max(config) - self.wal_bytes_max(config) / 8
+    }
+
     /// Whether a checkpoint that is due by the number of frames should wait until the WAL's memory
     /// is full.
     ///
@@ -31,14 +55,13 @@ impl DatabaseState {
         let examined = retention.horizon.saturating_sub(written);
         let dropped = retention.released_frames.saturating_sub(written);
         let saved = retention.saved_bytes / self.bytes_of(1);
-        let margin = examined / 8;
-        let frames_per_memory = match saved > 0 && config.shared_wal_bytes.is_none() {
-            true => PATCHED_FRAMES_PER_MEMORY,
-            false => FRAMES_PER_MEMORY,
+        let (frames_per_memory, cheap_divisor) = match self.is_patched(config) {
+            true => (PATCHED_FRAMES_PER_MEMORY, PATCHED_CHEAP_DIVISOR),
+            false => (FRAMES_PER_MEMORY, CHEAP_DIVISOR),
         };
-        self.pending_bytes() / frames_per_memory < config.wal_bytes_due()
-            && margin < dropped + saved
-            && dropped < examined - margin
+        self.pending_bytes() / frames_per_memory < self.wal_bytes_due(config)
+            && examined / 8 < dropped + saved
+            && dropped < examined - examined / cheap_divisor
     }
 }
 
@@ -76,7 +99,8 @@ impl Databases {
             let ends = state.file.begin_prune(bound);
             // Memory that the WALs share is not spent on caches.
             let config = &context.config;
-            let cache_limit_bytes = config.shared_wal_bytes.map_or(config.wal_bytes_max, |_| 0);
+            let cache_limit_bytes =
+                (config.shared_wal_bytes).map_or(state.wal_bytes_max(config), |_| 0);
             let effect = DatabaseEffect::PruneWal {
                 database,
                 ends,
@@ -89,12 +113,13 @@ impl Databases {
     /// A checkpoint cannot begin with an end below the horizon. So the horizon stays among the
     /// entries that may be written to the file, and does not move while a target is announced.
     fn is_prune_due(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
+        let config = &context.config;
         let new_bytes = state.bytes_of(
             state
                 .file
                 .frames_since_prune(self.checkpoint_bound(context)),
         );
-        new_bytes > context.config.checkpoint_bytes / PRUNES_PER_CHECKPOINT
+        new_bytes > (config.checkpoint_bytes / PRUNES_PER_CHECKPOINT).min(config.prune_bytes_max)
             && state.file.lacks_large().is_none()
             && !self.checkpoints.is_announcing(id)
             && !self.snapshots.is_installing()

@@ -92,7 +92,7 @@ fn a_checkpoint_follows_the_growth_of_the_wal_and_hurries_when_it_is_idle() {
     let (mut node, session) = TestNode::leading(|config| {
         config.set_wal_bytes(200 * PAGE_BYTES);
         // No checkpoint starts for the number of frames, and nothing is pruned.
-        config.checkpoint_bytes = u64::MAX;
+        (config.checkpoint_bytes, config.prune_bytes_max) = (u64::MAX, u64::MAX);
     });
     start_checkpoint(&mut node, session);
     let database = node.replica().database("app").unwrap().id;
@@ -115,7 +115,7 @@ fn a_checkpoint_follows_the_growth_of_the_wal_and_hurries_when_it_is_idle() {
 fn writers_slow_down_gradually_while_a_checkpoint_does_not_end() {
     let (mut node, session) = TestNode::leading(|config| {
         config.set_wal_bytes(100 * PAGE_BYTES);
-        config.checkpoint_bytes = u64::MAX;
+        (config.checkpoint_bytes, config.prune_bytes_max) = (u64::MAX, u64::MAX);
     });
     node.syncs_slowly = true;
     let mut waits = Vec::new();

@@ -201,8 +201,9 @@ pub static SETTINGS: &[Setting] = settings! {
         default "no limit";
     /// Memory for each database's write-ahead log (WAL)
     ///
-    /// The WAL is checkpointed when its pages take about this much memory. A larger value
-    /// means fewer checkpoints and disk writes, but a longer crash recovery.
+    /// The WAL is checkpointed when its pages take about this much memory, or half as much again
+    /// under scattered writes in a cluster without --memory. A larger value means fewer checkpoints
+    /// and disk writes, but a longer crash recovery.
     "wal-size": "SIZE" = OptionalSize(16 * KIB, 64 * GIB, |it| &mut it.shard.wal_bytes),
         default "32MiB, or less with --memory";
     /// Amount of the Raft log that compaction retains for lagging members

@@ -403,19 +403,11 @@ impl Sql {
             return (session, work);
         };
         writer.stopper().watch.begin(&self.limits, false, false);
-        writer.load_schema();
+        writer.stopper().watch.forget_stop();
         writer.run_for(session.access.clone());
         // A transaction of the application may have left its settings behind.
         let is_ready = writer.set_settings(&Settings::NONE).is_ok();
-        // The statement may need compiling. A slow compile is left to the session's own connection,
-        // whose run can move to a worker.
-        let limits = RunLimits {
-            statement_time: self.limits.event_loop_time,
-            ..self.limits
-        };
-        let watch = Arc::clone(&writer.stopper().watch);
-        watch.begin(&limits, false, false);
-        if !is_ready || !watch.trial(|| writer.accepts_write(&sql, compiled_bytes)) {
+        if !is_ready || !writer.accepts_write(&sql, compiled_bytes, &self.limits) {
             self.writers.put_back(database, writer);
             return (session, work);
         }

@@ -180,8 +180,8 @@ impl SqlSession {
 
     /// Sets the account for which the session runs. `None` is the node itself.
     pub(super) fn run_for(&mut self, access: Option<Access>) {
-        if self.access.is_none() && access.is_none() {
-            return;
+        if self.access.as_ref().map(Access::account) == access.as_ref().map(Access::account) {
+            return (self.permissions).refresh(&self.connection, self.access.as_ref());
         }
         self.access = access;
         self.permissions

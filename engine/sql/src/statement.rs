@@ -11,7 +11,7 @@ mod internal;
 mod rows;
 mod vacuum;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::ffi::{CStr, c_char, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -96,6 +96,7 @@ pub(super) struct Statement {
     control: Option<Control>,
     is_pragma: bool,
     memory_bytes: Option<usize>,
+    shared_text: OnceCell<Option<Arc<str>>>,
     /// Its columns, with the value of [`Statement::recompilations`] when they were read.
     columns: Cell<Option<(c_int, Arc<[Column]>)>>,
     needs: Needs,
@@ -171,6 +172,7 @@ impl Statement {
             control: observed.control,
             is_pragma: observed.is_pragma,
             memory_bytes: None,
+            shared_text: OnceCell::new(),
             columns: Cell::default(),
             special: observed.special,
             needs: observed.needs,
@@ -396,6 +398,12 @@ impl Statement {
         // SAFETY: the statement is live, and so is its text, which is copied here.
         let text = unsafe { CStr::from_ptr(ffi::sqlite3_sql(self.raw)) };
         text.to_str().ok().map(Arc::from)
+    }
+
+    /// Its text, if that has at most `bytes_max` bytes. The result is kept for later calls.
+    pub(super) fn shared_text(&self, bytes_max: usize) -> Option<Arc<str>> {
+        let short = || self.text().filter(|text| text.len() <= bytes_max);
+        self.shared_text.get_or_init(short).clone()
     }
 
     /// The declared types of its columns; empty for expressions.

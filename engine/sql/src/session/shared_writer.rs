@@ -8,6 +8,7 @@ use ringlite_syntax::statement_text::looks_like_lone_write;
 use super::SqlSession;
 use super::configuration::has_initial_settings;
 use crate::authorizer;
+use crate::watch::RunLimits;
 
 /// A longer text runs on its own connection. It probably contains its values, and would evict
 /// reusable statements from the cache.
@@ -48,8 +49,7 @@ impl SqlSession {
 
     /// Loads the schema if necessary. A large one takes longer than the shared writer's time limit
     /// for a compilation, and SQLite discards a partly loaded schema when it is interrupted.
-    pub(crate) fn load_schema(&self) {
-        self.connection.watch().forget_stop();
+    fn load_schema(&self) {
         // If this fails, so does the next compilation.
         let _ = self
             .connection
@@ -64,7 +64,7 @@ impl SqlSession {
         if self.cursor.is_some() || !self.is_as_new() {
             return None;
         }
-        let (text, compiled_bytes) = match work {
+        Some(match work {
             Work::Execute(Source::Prepared {
                 statement,
                 parameters,
@@ -72,7 +72,10 @@ impl SqlSession {
                 kept if kept.statement.is_lone_write()
                     && parameters.len() <= kept.statement.parameters() as usize =>
                 {
-                    (kept.statement.text()?, Some(kept.bytes))
+                    (
+                        kept.statement.shared_text(TEXT_BYTES_MAX)?,
+                        Some(kept.bytes),
+                    )
                 }
                 _ => return None,
             },
@@ -81,17 +84,36 @@ impl SqlSession {
             }
             Work::Batch(batch) if let Some(sql) = lone_write(batch) => (Arc::clone(sql), None),
             _ => return None,
-        };
-        (text.len() <= TEXT_BYTES_MAX).then_some((text, compiled_bytes))
+        })
     }
 
     /// Whether this connection can run a text for any session: it must be a single write that
     /// depends only on the database and the change counts. A statement that its session has already
     /// compiled must not evict others from the cache.
-    pub(crate) fn accepts_write(&mut self, sql: &str, compiled_bytes: Option<usize>) -> bool {
-        if compiled_bytes.is_some_and(|bytes| !self.statements.can_cache(sql, bytes)) {
+    pub(crate) fn accepts_write(
+        &mut self,
+        sql: &str,
+        compiled_bytes: Option<usize>,
+        limits: &RunLimits,
+    ) -> bool {
+        if let Some(cached) = self.statements.cached(sql) {
+            return cached.is_lone_write();
+        }
+        if compiled_bytes.is_some_and(|bytes| !self.statements.has_space_for(bytes)) {
             return false;
         }
+        self.load_schema();
+        // A slow compile is left to the session's own connection, whose run can move to a worker.
+        let limits = RunLimits {
+            statement_time: limits.event_loop_time,
+            ..*limits
+        };
+        let watch = Arc::clone(self.connection.watch());
+        watch.begin(&limits, false, false);
+        watch.trial(|| self.compiles_lone_write(sql))
+    }
+
+    fn compiles_lone_write(&mut self, sql: &str) -> bool {
         let Ok(Some(ready)) = self.take_text(sql, 0) else {
             // The session's own connection will report the error.
             return false;
@@ -100,7 +122,7 @@ impl SqlSession {
         self.statements
             .keep(&self.connection, ready.statement, ready.home);
         // A statement that is not cached would be compiled again when it runs.
-        takes && self.statements.is_cached(sql)
+        takes && self.statements.cached(sql).is_some()
     }
 
     /// The counts of the session, on whichever connection its last statement ran.

@@ -86,10 +86,6 @@ impl StatementCache {
     fn has_space_for(&self, bytes: usize) -> bool {
         self.kept.len() < self.statements_max && self.bytes + bytes <= TEXT_CACHE_BYTES_MAX
     }
-
-    fn has(&self, text: &str) -> bool {
-        self.kept.iter().any(|(known, _)| **known == *text)
-    }
 }
 
 /// Where a statement is kept while it is not running.
@@ -230,13 +226,15 @@ impl Statements {
         }
     }
 
-    pub(super) fn is_cached(&self, text: &str) -> bool {
-        self.texts.has(text)
+    /// The cached statement of exactly this text.
+    pub(super) fn cached(&self, text: &str) -> Option<&Statement> {
+        let found = self.texts.kept.iter().find(|(known, _)| **known == *text);
+        found.map(|(_, compiled)| &compiled.statement)
     }
 
-    /// Whether a text is cached, or fits without an eviction if it compiles to this many bytes.
-    pub(super) fn can_cache(&self, text: &str, bytes: usize) -> bool {
-        self.texts.has_space_for(bytes) || self.texts.has(text)
+    /// Whether a statement of this many bytes can be cached without an eviction.
+    pub(super) fn has_space_for(&self, bytes: usize) -> bool {
+        self.texts.has_space_for(bytes)
     }
 }
 
@@ -364,8 +362,12 @@ mod tests {
         let (_directory, mut sql) = with_views(13);
         let insert = "INSERT INTO t SELECT * FROM v13";
         let mut session = sql.sessions.remove(&SESSION).unwrap().unwrap();
-        assert!(!session.accepts_write(insert, None));
-        assert!(session.accepts_write("INSERT INTO t SELECT * FROM v1", None));
+        let unlimited = RunLimits {
+            event_loop_time: Duration::MAX,
+            ..RunLimits::default()
+        };
+        assert!(!session.accepts_write(insert, None, &unlimited));
+        assert!(session.accepts_write("INSERT INTO t SELECT * FROM v1", None, &unlimited));
     }
 
     /// The shared writer has little time for each compilation, so it could otherwise start to load
@@ -387,7 +389,7 @@ mod tests {
             execute(&mut sql, insert);
         }
         let writer = sql.writers.take(id(1), || None).unwrap();
-        assert!(writer.statements.is_cached(insert));
+        assert!(writer.statements.cached(insert).is_some());
     }
 
     /// Such compilations once blocked the event loop for seconds, and cost a leader its leadership.

@@ -7,6 +7,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use ringlite_raft::{DecodeError, FRAME_HEADER_BYTES, LogIndex, Message, Term};
 
 use super::fragment;
+use super::probe::{self, Reply, Timing};
 use super::speed::Speed;
 
 /// Sent in place of a frame. No frame has this header, as none has version 0.
@@ -29,6 +30,9 @@ pub(super) struct Inbox {
     /// The data of fragments.
     reassembled: BytesMut,
     has_keepalive: bool,
+    probe: Timing,
+    /// The verdict on the last probe, until it is taken.
+    verdict: Option<Reply>,
     /// The sender's term, while its messages are those of a leader.
     leader_term: Option<Term>,
     /// The time since which parts of frames have been arriving without a heartbeat.
@@ -48,6 +52,17 @@ impl Inbox {
         self.has_keepalive
     }
 
+    /// Records that all data that has arrived has been received.
+    pub(super) fn note_waiting(&mut self) {
+        if self.received.first_chunk().is_some_and(probe::is_probe) {
+            self.probe.waits(Instant::now());
+        }
+    }
+
+    pub(super) fn take_verdict(&mut self) -> Option<Reply> {
+        self.verdict.take()
+    }
+
     /// Passes each message that `bytes` complete to `deliver`.
     pub(super) fn receive(
         &mut self,
@@ -61,6 +76,8 @@ impl Inbox {
             measured.speed.frame_complete(body.len());
             if header == KEEPALIVE {
                 self.has_keepalive = true;
+            } else if probe::is_probe(&header) {
+                self.verdict = Some(self.probe.end(body.len()));
             } else if fragment::is_fragment(&header) {
                 has_fragment = true;
                 let delay = fragment::decode(&header, &body, &mut self.reassembled)?;

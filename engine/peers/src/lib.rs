@@ -34,13 +34,14 @@ pub mod other_cluster;
 mod outbox;
 pub mod pacer;
 mod priority;
+mod probe;
 pub mod recovered;
 pub mod seeds;
 mod speed;
 mod srv;
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -125,6 +126,7 @@ pub struct Peers {
     /// Whether each peer was built with change capture: the reports that have not been taken yet.
     capture_reports: RefCell<Vec<(NodeId, bool)>>,
     ranking: RefCell<Ranking>,
+    is_metered: Cell<bool>,
 }
 
 impl Peers {
@@ -140,6 +142,7 @@ impl Peers {
             recovered: RecoveredMembers::default(),
             capture_reports: RefCell::default(),
             ranking: RefCell::default(),
+            is_metered: Cell::new(false),
             identity,
             branch: Arc::default(),
             shard,
@@ -391,6 +394,18 @@ impl Peers {
         }
     }
 
+    /// Sets whether this node's links are metered, in both directions. Call it before they run.
+    pub fn set_metered(&self, is_metered: bool) {
+        self.is_metered.set(is_metered);
+    }
+
+    /// The peers that should get entries as they are logged, instead of their smaller deltas.
+    pub fn fast_links(&self) -> BTreeSet<NodeId> {
+        let peers = self.peers.borrow();
+        let fast = (peers.iter()).filter(|(_, it)| !self.is_metered.get() && it.link.is_fast());
+        fast.map(|(id, _)| *id).collect()
+    }
+
     /// Whether all links on which commits depend have a backlog, and not just a slow voter's.
     fn quorum_has_backlog(&self) -> bool {
         let peers = self.peers.borrow();
@@ -606,182 +621,4 @@ fn hello(identity: &Identity, target: NodeId, purpose: Purpose) -> Hello {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn member(id: u64, incarnation: u64) -> KnownMember {
-        KnownMember {
-            id,
-            address: format!("host:{id}"),
-            incarnation,
-        }
-    }
-
-    fn identity(id: u64, members: &[KnownMember]) -> Identity {
-        let mut identity = Identity::new(NodeId(id), id * 10, members.to_vec());
-        identity.cluster = Some(7);
-        identity
-    }
-
-    fn three() -> Vec<KnownMember> {
-        (1..=3).map(|id| member(id, id * 10)).collect()
-    }
-
-    fn peers() -> Peers {
-        Peers::new(
-            identity(1, &three()),
-            "host:1".into(),
-            0,
-            Transport::default(),
-        )
-    }
-
-    fn request(id: u64) -> Hello {
-        Peers::new(
-            identity(id, &three()),
-            format!("host:{id}"),
-            0,
-            Transport::default(),
-        )
-        .hello(NodeId(1), Purpose::Link)
-    }
-
-    fn verdict(peers: &Peers, request: &Hello) -> Verdict {
-        peers.respond(request).verdict
-    }
-
-    fn addresses(peers: &Peers) -> Vec<String> {
-        let links = peers.links();
-        links
-            .iter()
-            .map(|link| link.peer().address.clone())
-            .collect()
-    }
-
-    #[test]
-    fn nodes_of_this_cluster_are_accepted_but_not_with_another_directory() {
-        let peers = peers();
-        assert_eq!(verdict(&peers, &request(2)), Verdict::Accepted);
-        assert_eq!(verdict(&peers, &request(9)), Verdict::Accepted);
-        let mut with_leases = request(2);
-        with_leases.lease_promise_ms = 250;
-        assert_eq!(verdict(&peers, &with_leases), Verdict::OtherLeases);
-        let mut with_shards = request(2);
-        with_shards.shards = 2;
-        assert_eq!(verdict(&peers, &with_shards), Verdict::OtherShards);
-        let of_another_shard = Hello {
-            shard: 1,
-            ..request(2)
-        };
-        assert_eq!(verdict(&peers, &of_another_shard), Verdict::OtherShards);
-        let other_cluster = Hello {
-            cluster: 8,
-            ..request(2)
-        };
-        assert_eq!(verdict(&peers, &other_cluster), Verdict::OtherCluster);
-        let wiped = Hello {
-            incarnation: 21,
-            cluster: 0,
-            purpose: Purpose::Formation,
-            ..request(2)
-        };
-        assert_eq!(verdict(&peers, &wiped), Verdict::OtherIncarnation);
-        let unknown = Hello {
-            cluster: 0,
-            purpose: Purpose::Formation,
-            ..request(9)
-        };
-        assert_eq!(verdict(&peers, &unknown), Verdict::NotMember);
-        let for_old_directory = Hello {
-            target_incarnation: 11,
-            ..request(2)
-        };
-        assert_eq!(verdict(&peers, &for_old_directory), Verdict::NotMe);
-    }
-
-    #[test]
-    fn a_node_below_the_format_level_is_rejected_in_both_directions() {
-        let peers = peers();
-        let mut older = identity(2, &three());
-        older.format_level_max = FormatLevel(0);
-        let older = Peers::new(older, "host:2".into(), 0, Transport::default());
-        let request_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
-        assert_eq!(verdict(&peers, &request_of(&older, 1)), Verdict::Accepted);
-        assert_eq!(verdict(&older, &request_of(&peers, 2)), Verdict::Accepted);
-        assert!(peers.set_format_level(FormatLevel(1)));
-        assert!(!peers.set_format_level(FormatLevel(1)));
-        assert_eq!(
-            verdict(&peers, &request_of(&older, 1)),
-            Verdict::NoCommonVersion
-        );
-        assert_eq!(
-            verdict(&older, &request_of(&peers, 2)),
-            Verdict::NoCommonVersion
-        );
-        assert_eq!(verdict(&peers, &request(2)), Verdict::Accepted);
-    }
-
-    #[test]
-    fn an_unknown_node_has_a_link_while_it_is_connected() {
-        let peers = peers();
-        let (incoming, link) = peers.accept(&request(9));
-        assert!(link.is_some());
-        assert!(peers.set(&three()).is_empty());
-        assert_eq!(addresses(&peers), ["host:2", "host:3", "host:9"]);
-        assert!(peers.ended(NodeId(9), &incoming));
-        assert_eq!(addresses(&peers), ["host:2", "host:3"]);
-    }
-
-    #[test]
-    fn only_the_end_of_the_newest_connection_loses_a_peer() {
-        let peers = peers();
-        let (old, _) = peers.accept(&request(2));
-        let (new, _) = peers.accept(&request(2));
-        assert!(!peers.ended(NodeId(2), &old));
-        assert!(peers.ended(NodeId(2), &new));
-        assert!(!peers.ended(NodeId(2), &new));
-        assert_eq!(addresses(&peers), ["host:2", "host:3"]);
-    }
-
-    #[test]
-    fn the_address_in_a_hello_overrides_the_one_in_the_log() {
-        let peers = peers();
-        let moved = Hello {
-            address: "elsewhere:2".into(),
-            ..request(2)
-        };
-        let (incoming, link) = peers.accept(&moved);
-        assert!(link.is_some());
-        assert!(peers.set(&three()).is_empty());
-        assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
-        // A peer that advertises no address, or an invalid one.
-        for address in ["", "host", "0.0.0.0:3"] {
-            let lost = Hello {
-                address: address.into(),
-                ..request(3)
-            };
-            assert!(peers.accept(&lost).1.is_none());
-            assert!(peers.set(&three()).is_empty());
-        }
-        assert!(peers.ended(NodeId(2), &incoming));
-        assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
-        assert_eq!(peers.set(&three()).len(), 1);
-        assert_eq!(addresses(&peers), ["host:2", "host:3"]);
-    }
-
-    #[test]
-    fn a_moved_member_gets_a_new_link_and_a_removed_one_keeps_it_until_it_disconnects() {
-        let peers = peers();
-        let mut moved = three();
-        moved[1].address = "elsewhere:2".into();
-        let (incoming, _) = peers.accept(&request(3));
-        assert_eq!(peers.set(&moved).len(), 1);
-        assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
-        peers.set(&moved[..2]);
-        assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
-        peers.ended(NodeId(3), &incoming);
-        assert_eq!(addresses(&peers), ["elsewhere:2"]);
-        peers.set(&moved[..1]);
-        assert!(addresses(&peers).is_empty());
-    }
-}
+mod tests;

@@ -5,11 +5,13 @@
 //! node sends a keepalive every second, and the peer acknowledges arriving data with one byte.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::os::fd::AsFd as _;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures_lite::AsyncReadExt as _;
+use futures_lite::{AsyncRead as _, AsyncReadExt as _};
 use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::NodeAddress;
 use rustix::net::sockopt;
@@ -19,6 +21,7 @@ use super::inbox::{Inbox, KEEPALIVE, Measurements};
 use super::outbox::Outbox;
 use super::pacer::{Pacer, SocketState};
 use super::priority::Priority;
+use super::probe::{self, Prober, Reply};
 use super::seeds::Seed;
 use super::{Incoming, Peers};
 use ringlite_runtime::executor::{self, Signal};
@@ -39,6 +42,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
 /// Peers that understand this format level understand keepalives.
 const KEEPALIVE_LEVEL: FormatLevel = FormatLevel(4);
+/// Those that understand this one also understand probes.
+const PROBE_LEVEL: FormatLevel = FormatLevel::CONTENT_DIGESTS;
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// This many consecutive keepalives without an acknowledgement end the connection. Counting them
 /// instead of measuring time avoids blaming the link for a stall of this node.
@@ -72,6 +77,7 @@ pub struct PeerLink {
     /// The shard whose messages the link carries.
     shard: u32,
     outbox: RefCell<Outbox>,
+    prober: RefCell<Prober>,
     priority: Cell<Priority>,
     written: Signal,
     connected: Cell<bool>,
@@ -84,6 +90,7 @@ pub struct PeerLink {
 impl PeerLink {
     pub(crate) fn new(peer: NodeAddress, shard: u32) -> Rc<Self> {
         Rc::new(Self {
+            prober: RefCell::new(Prober::new(&peer.address)),
             peer,
             shard,
             outbox: RefCell::default(),
@@ -128,8 +135,22 @@ impl PeerLink {
     /// tolerates.
     pub fn send(&self, message: &Message) {
         if self.connected.get() {
-            self.outbox.borrow_mut().push(self.shard, message);
+            let bulk_bytes = self.outbox.borrow_mut().push(self.shard, message);
+            self.send_probe(self.prober.borrow_mut().carried(bulk_bytes));
         }
+    }
+
+    fn send_probe(&self, bytes: Option<usize>) {
+        if let Some(bytes) = bytes {
+            self.outbox.borrow_mut().push_raw(&probe::encode(bytes));
+            self.flush();
+        }
+    }
+
+    /// Whether it is [fast](probe). An untested link counts as slow while it is up. Otherwise it
+    /// does not, or a new leader would make deltas only for its failed predecessor.
+    pub(super) fn is_fast(&self) -> bool {
+        (self.prober.borrow().is_fast()).unwrap_or(!self.connected.get())
     }
 
     /// Drops the appends that are queued.
@@ -191,6 +212,8 @@ impl PeerLink {
                     let understood = response.format_level_max();
                     self.outbox
                         .replace(Outbox::new(understood >= FormatLevel::COMPRESSION));
+                    let allows_probes = understood >= PROBE_LEVEL && !peers.is_metered.get();
+                    self.prober.borrow_mut().connected(allows_probes);
                     self.connected.set(true);
                     let (written, watched) = (
                         self.write_all(&stream, peers),
@@ -303,8 +326,12 @@ impl PeerLink {
     async fn watch(&self, mut stream: &Stream, understood: FormatLevel) -> std::io::Result<()> {
         let unacknowledged = Cell::new(0);
         let closed = async {
-            while stream.read(&mut [0; 16]).await? > 0 {
+            let mut replies = [0; 16];
+            while let count @ 1.. = stream.read(&mut replies).await? {
                 unacknowledged.set(0);
+                for byte in &replies[..count] {
+                    self.send_probe(self.prober.borrow_mut().replied(Reply::of(*byte)));
+                }
             }
             Ok(())
         };
@@ -367,9 +394,11 @@ pub async fn receive(
     mut stream: Stream,
     from: NodeId,
     incoming: &Incoming,
+    peers: &Peers,
     deliver: impl FnMut(Message),
 ) {
-    let received = receive_all(&mut stream, from, &incoming.measured, deliver);
+    let is_metered = peers.is_metered.get();
+    let received = receive_all(&mut stream, from, &incoming.measured, is_metered, deliver);
     futures_lite::future::or(received, incoming.superseded()).await;
 }
 
@@ -377,12 +406,13 @@ async fn receive_all(
     stream: &mut Stream,
     from: NodeId,
     measured: &Measurements,
+    is_metered: bool,
     mut deliver: impl FnMut(Message),
 ) {
     let mut inbox = Inbox::new(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
     let mut acknowledge_at = None;
-    while let Ok(bytes @ 1..) = stream.read(&mut chunk).await {
+    while let Ok(bytes @ 1..) = read(stream, &mut chunk, &mut inbox).await {
         if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut deliver) {
             warn!("node {from} sent an invalid message, closing the link: {error}");
             break;
@@ -392,12 +422,26 @@ async fn receive_all(
         if acknowledge_at.is_none() && inbox.has_keepalive() {
             acknowledge_at = Some(Instant::now());
         }
-        if acknowledge_at.is_some_and(|at| at <= Instant::now()) {
+        let verdict = inbox.take_verdict();
+        if verdict.is_some() || acknowledge_at.is_some_and(|at| at <= Instant::now()) {
             acknowledge_at = Some(Instant::now() + ACKNOWLEDGE_EVERY);
+            let reply = is_metered.then_some(Reply::Metered).or(verdict);
             // After a failure, the next reads return what has arrived and then the end.
-            drop(stream.write_all(&[0]).await);
+            drop((stream.write_all(&[reply.unwrap_or(Reply::Alive) as u8])).await);
         }
     }
+}
+
+/// Reads from a link, and tells the inbox whenever that has to wait.
+async fn read(stream: &mut Stream, into: &mut [u8], inbox: &mut Inbox) -> std::io::Result<usize> {
+    poll_fn(|context| {
+        let read = Pin::new(&mut *stream).poll_read(context, into);
+        if read.is_pending() {
+            inbox.note_waiting();
+        }
+        read
+    })
+    .await
 }
 
 #[cfg(test)]

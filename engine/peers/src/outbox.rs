@@ -54,7 +54,8 @@ impl Outbox {
         }
     }
 
-    pub(super) fn push(&mut self, shard: u32, message: &Message) {
+    /// Queues a message. Returns its size if it is bulk data, and otherwise 0.
+    pub(super) fn push(&mut self, shard: u32, message: &Message) -> usize {
         if message.term() > self.leader_term {
             // These are the appends of a former leader, which would only delay the election.
             self.discard_bulk();
@@ -65,7 +66,7 @@ impl Outbox {
         let is_bulk = fragment::is_bulk(message) && message.term() == self.leader_term;
         if self.ready.len() >= QUEUED_BYTES_MAX || (is_bulk && self.bulk_bytes >= QUEUED_BYTES_MAX)
         {
-            return;
+            return 0;
         }
         if let Some(oldest) = self.bulk.front()
             && self.has_fragments
@@ -77,12 +78,12 @@ impl Outbox {
         let start = self.ready.len();
         ringlite_raft::encode(shard, message, &mut self.ready);
         if !is_bulk {
-            return;
+            return 0;
         }
         let bytes = self.ready.len() - start;
         if bytes <= self.credit_bytes && !self.should_compress(bytes) {
             self.credit_bytes -= bytes;
-            return;
+            return bytes;
         }
         self.credit_bytes = 0;
         self.bulk_bytes += bytes;
@@ -91,6 +92,7 @@ impl Outbox {
             since: Instant::now(),
         });
         self.ready.truncate(start);
+        bytes
     }
 
     /// Adds bytes to the next write.

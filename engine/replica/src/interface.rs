@@ -47,6 +47,8 @@ pub enum Input {
         /// The highest format level that it supports.
         format_level_max: FormatLevel,
     },
+    /// From now on, the links to these peers carry patches sooner than their deltas could be made.
+    FastLinks(BTreeSet<NodeId>),
     /// The connection from a peer broke.
     PeerLost {
         /// The node.

@@ -60,6 +60,8 @@ pub(crate) struct Settings {
     pub(crate) log_window_bytes: u64,
     /// What the version understands that the nodes begin with.
     pub(crate) first_format_level_max: FormatLevel,
+    /// The links to the nodes with ids up to this are fast, and carry no deltas.
+    pub(crate) fast_ids: u64,
 }
 
 fn first_format_level_max(scheme: Option<Scheme>, random: &mut Random) -> FormatLevel {
@@ -94,6 +96,7 @@ impl Settings {
             mode,
             scheme,
             clocks_differ,
+            fast_ids: [0, 0, 0, 0, 2, 0, 0, 0, 0, 99][seed as usize % 10],
             churns,
             roles: match churns {
                 true => RoleTargets {

@@ -1,7 +1,7 @@
 //! Upgrades under the storm: nodes begin with an older version, which understands format level 0
 //! only, and any start may be the first one of the newer version.
 
-use ringlite_raft::FormatLevel;
+use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::{Input, member::Member};
 
 use super::cluster::Cluster;
@@ -37,6 +37,8 @@ impl Cluster {
                 peer,
                 format_level_max,
             });
+            let fast = (1..=self.settings.fast_ids).map(NodeId);
+            process.inbox.push_back(Input::FastLinks(fast.collect()));
         }
     }
 

@@ -9,8 +9,7 @@ use ringlite_tests::nodes::{Nodes, wait_until};
 use rustix::fs::{Advice, fadvise};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
-/// Over loopback, only whole pages are sent as deltas. The suite `slow_links` has those of patches.
-const WHOLE_PAGES: &[&str] = &["--format-level-max", "9"];
+const METERED: &[&str] = &["--metered-links"];
 
 /// Three nodes whose database has an indexed table, and the number of a follower.
 fn cluster(directory: &std::path::Path, options: &[&str]) -> (Nodes, Client, usize) {
@@ -20,7 +19,6 @@ fn cluster(directory: &std::path::Path, options: &[&str]) -> (Nodes, Client, usi
     nodes.wait_for_roles([3, 0, 0]);
     let mut client = nodes.leader();
     client.open("main").unwrap();
-    // An insert changes more pages than are sent whole over loopback.
     let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, n INTEGER,
             a UNIQUE DEFAULT (random()), b UNIQUE DEFAULT (random()), c UNIQUE DEFAULT (random()));
         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000)
@@ -53,7 +51,7 @@ fn restart_with(nodes: &mut Nodes, node: usize, change: impl FnOnce(&File)) {
 #[test]
 fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (mut nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
+    let (mut nodes, mut client, follower) = cluster(directory.path(), METERED);
     let insert = "INSERT INTO t (key, n) VALUES (hex(randomblob(20)), 0)";
     let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
     for _ in 0..300 {
@@ -79,15 +77,26 @@ fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
 }
 
 #[test]
-fn a_few_pages_go_whole_over_loopback() {
+fn over_loopback_only_a_metered_node_gets_deltas() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
-    let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
-    let update = "UPDATE t SET n = 1 WHERE id IN (7, 2500)";
-    client.execute(update, &[]).unwrap();
+    let (mut nodes, mut client, metered) = cluster(directory.path(), &[]);
+    nodes.set_arguments(METERED);
+    restart_with(&mut nodes, metered, |_| ());
+    wait_until("a delta", || {
+        client
+            .execute("UPDATE t SET n = n + 1 WHERE id < 900", &[])
+            .unwrap();
+        let expanded = metric(&nodes, metered, "ringlite_deltas_expanded_total");
+        (expanded > 0.0).then_some(()).ok_or(expanded.to_string())
+    });
+    let expanded =
+        |nodes: &Nodes| metric(nodes, (metered + 1) % 3, "ringlite_deltas_expanded_total");
+    let before = expanded(&nodes);
+    client
+        .execute("UPDATE t SET n = 0 WHERE id < 900", &[])
+        .unwrap();
     nodes.assert_identical("main");
-    let after = metric(&nodes, follower, "ringlite_deltas_expanded_total");
-    assert_eq!(after, before);
+    assert_eq!(expanded(&nodes), before);
 }
 
 /// Corrupts a page in the file of a follower, and then changes another part of that page.
@@ -111,7 +120,9 @@ fn update_corrupt_base(nodes: &mut Nodes, client: &mut Client, follower: usize) 
 #[test]
 fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (mut nodes, mut client, follower) = cluster(directory.path(), WHOLE_PAGES);
+    // From level 10, the entry that is sent again has a patch.
+    let options = ["--metered-links", "--format-level-max", "9"];
+    let (mut nodes, mut client, follower) = cluster(directory.path(), &options);
     update_corrupt_base(&mut nodes, &mut client, follower);
     wait_until("a failed delta", || {
         let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");

@@ -10,6 +10,7 @@ use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::wire::Role;
 use ringlite::{Client, ClientOptions, ReadLevel};
 use ringlite_tests::netns::Network;
+use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -175,31 +176,50 @@ fn pages_are_compressed_on_a_slow_link() {
     cluster.assert_identical_without_election();
 }
 
-#[test]
-fn patches_travel_as_deltas_between_machines() {
-    let mut cluster = Cluster::start(3);
-    let mut client = cluster.open(DATABASE);
-    client.execute("CREATE INDEX i ON t (b)", &[]).unwrap();
-    cluster.commit::<0>(5_000, "random()");
-    cluster.assert_identical_without_election();
-    for _ in 0..100 {
-        client
-            .execute("INSERT INTO t VALUES (random())", &[])
-            .unwrap();
+impl Cluster {
+    fn expanded_deltas(&self) -> f64 {
+        let url = format!("http://{}/metrics", self.network.address(2));
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--noproxy", "*", &url]);
+        let page = self.network.on(2, || curl.output()).unwrap().stdout;
+        let page = String::from_utf8(page).unwrap();
+        let mut lines = page.lines();
+        let line = lines.find(|line| line.starts_with("ringlite_deltas_expanded_total"));
+        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
     }
-    cluster.assert_identical_without_election();
-    let url = format!("http://{}/metrics", cluster.network.address(2));
-    let curl = || {
-        Command::new("curl")
-            .args(["-s", "--noproxy", "*", &url])
-            .output()
-    };
-    let page = String::from_utf8(cluster.network.on(2, curl).unwrap().stdout).unwrap();
-    let metric = |name| {
-        let line = page.lines().find(|line| line.starts_with(name)).unwrap();
-        line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
-    };
-    assert!(metric("ringlite_deltas_expanded_total") >= 90.0, "{page}");
+
+    /// Sends bulk data, which lets the leader probe its links, until node 2 gets the next indexed
+    /// inserts all as deltas, or none.
+    fn wait_for_deltas(&mut self, are_wanted: bool) {
+        wait_until("a verdict on the link", || {
+            self.commit::<0>(200, RANDOM_KILOBYTE);
+            self.assert_identical_without_election();
+            let before = self.expanded_deltas();
+            for _ in 0..10 {
+                self.commit::<0>(1, "random()");
+            }
+            self.assert_identical_without_election();
+            let deltas = self.expanded_deltas() - before;
+            let is_reached = if are_wanted {
+                deltas >= 9.0
+            } else {
+                deltas == 0.0
+            };
+            is_reached.then_some(()).ok_or(format!("{deltas} deltas"))
+        });
+    }
+}
+
+#[test]
+fn patches_travel_as_deltas_unless_the_link_proves_fast() {
+    let mut cluster = Cluster::start(3);
+    (cluster
+        .open(DATABASE)
+        .execute("CREATE INDEX i ON t (b)", &[]))
+    .unwrap();
+    cluster.wait_for_deltas(false);
+    cluster.network.limit_uplink(LEADER, 20);
+    cluster.wait_for_deltas(true);
 }
 
 #[test]

@@ -467,6 +467,16 @@ impl NodeBuilder {
         self
     }
 
+    /// Minimises the traffic between this node and the others, even on fast links.
+    ///
+    /// By default, only links below about 500 Mbit/s carry page deltas. With indexes they take a
+    /// seventh of the bytes, but cost CPU time on both nodes.
+    #[must_use]
+    pub fn metered_links(mut self, are_metered: bool) -> Self {
+        self.0.shard.metered_links = are_metered;
+        self
+    }
+
     /// Allows `VACUUM INTO 'FILE'` to create files in `directory`. By default that statement is
     /// rejected.
     #[must_use]

@@ -97,6 +97,7 @@ impl Shard {
         while !self.halted.is_raised() {
             self.members.report_own_removal();
             self.members.report_copies();
+            self.members.report_fast_links();
             self.publisher.report_fences();
             let has_requests = !self.waiters.borrow().is_empty();
             timer.wait(&self.clock, self.status(), has_requests).await;

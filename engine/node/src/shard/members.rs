@@ -10,6 +10,7 @@ pub(super) mod settings;
 mod successor;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,7 @@ pub(super) struct Members {
     has_new_links: Cell<bool>,
     copies: RefCell<Copies>,
     has_reported_copies: Cell<bool>,
+    fast_links: RefCell<BTreeSet<NodeId>>,
     replica: ReplicaHandle,
     peers: Rc<Peers>,
     shards: Shards,
@@ -77,6 +79,7 @@ impl Members {
             has_new_links: Cell::new(false),
             copies: RefCell::default(),
             has_reported_copies: Cell::new(false),
+            fast_links: RefCell::default(),
             replica: replica.clone(),
             peers: Rc::clone(peers),
             shards: shards.clone(),
@@ -173,6 +176,14 @@ impl Members {
         }
     }
 
+    /// Tells the replica which links are fast, if that has changed.
+    pub(super) fn report_fast_links(&self) {
+        let fast = self.peers.fast_links();
+        if self.fast_links.replace(fast.clone()) != fast {
+            self.replica.push(Input::FastLinks(fast));
+        }
+    }
+
     /// Registers the link of a peer whose hello was accepted.
     pub(super) fn accept(&self, hello: &Hello) -> Rc<Incoming> {
         let (incoming, new) = self.peers.accept(hello);
@@ -193,7 +204,7 @@ impl Members {
             self.peers.received(from, &message);
             self.replica.push(Input::Receive { from, message });
         };
-        link::receive(stream, from, incoming, deliver).await;
+        link::receive(stream, from, incoming, &self.peers, deliver).await;
         // The peer may have opened another connection in the meantime.
         if self.peers.ended(from, incoming) {
             // Raft starts over with a probe.

@@ -399,6 +399,7 @@ async fn start_shard(
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.transport.clone());
     let peers = peers.with_hints(directory);
+    peers.set_metered(setup.settings.metered_links);
     let (manifest, _) = ManifestFile::open(directory)?;
     let cores = shard::Cores {
         workers: setup.worker_cores(),

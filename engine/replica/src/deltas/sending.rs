@@ -1,7 +1,6 @@
 //! The leader's side: which entries get a delta, and which members are sent it.
 
-use core::net::SocketAddr;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringlite_entries::delta;
 use ringlite_raft::{EntryId, FormatLevel, Input as ToRaft, LogIndex, Message, NodeId, Term};
@@ -10,15 +9,11 @@ use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Catalogue;
-use crate::member::Member;
 use crate::members::PeerLevels;
 use crate::payload::{self, Section};
 
 /// Deltas are tried again after this long, however few entries a slow link has carried meanwhile.
 const PAUSE_TICKS_MAX: u64 = 100;
-
-/// Over loopback, copying this many bytes of pages is faster than encoding and expanding them.
-const LOOPBACK_WHOLE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sending {
@@ -26,8 +21,8 @@ pub(super) struct Sending {
     unencoded: VecDeque<Vec<Section>>,
     /// The members that have requested whole pages.
     pauses: BTreeMap<NodeId, Pause>,
-    /// Whether all members are reached over the loopback interface.
-    is_loopback: bool,
+    /// The members that get no deltas, because their links are fast.
+    fast_links: BTreeSet<NodeId>,
 }
 
 /// A member's request for whole pages.
@@ -41,18 +36,19 @@ struct Pause {
 }
 
 impl Deltas {
-    /// Records whether the members of a new configuration are all reached over loopback.
-    pub(crate) fn note_links(&mut self, members: &[Member]) {
-        let is_loopback = |member: &Member| match member.address.parse::<SocketAddr>() {
-            Ok(address) => address.ip().is_loopback(),
-            Err(_) => member.address.starts_with("localhost:"),
-        };
-        self.sending.is_loopback = members.iter().all(is_loopback);
+    pub(crate) fn set_fast_links(&mut self, peers: BTreeSet<NodeId>) {
+        self.sending.fast_links = peers;
     }
 
-    /// Whether the links are known to carry patches faster than their deltas can be made.
-    pub(crate) fn has_fast_links(&self) -> bool {
-        self.sending.is_loopback
+    pub(crate) fn has_slow_link(&self, context: &Context) -> bool {
+        self.behind_slow_links(context).next().is_some()
+    }
+
+    /// The other members that receive the log, and whose links are not known to be fast.
+    fn behind_slow_links(&self, context: &Context) -> impl Iterator<Item = NodeId> {
+        let members = context.raft.configuration().members().iter();
+        let receivers = members.filter(|it| it.id != context.raft.id() && it.role.replicates());
+        (receivers.map(|member| member.id)).filter(|id| !self.sending.fast_links.contains(id))
     }
 
     /// Requests the bases of the entries from `first` on, which were just proposed and hold
@@ -65,18 +61,11 @@ impl Deltas {
         first: LogIndex,
         page_bytes: usize,
     ) {
-        let is_cheap = self.sending.is_loopback && page_bytes <= LOOPBACK_WHOLE_BYTES_MAX;
-        if is_cheap
-            || page_bytes > delta::PAGE_BYTES_MAX
-            || !self.is_delta_wanted(context, levels, first)
-        {
+        if page_bytes > delta::PAGE_BYTES_MAX || !self.is_delta_wanted(context, levels, first) {
             return;
         }
         let indexes = (first.0..=context.raft.last().0).map(LogIndex);
         for entry in indexes.filter_map(|index| context.raft.entry(index)) {
-            if self.has_fast_links() && payload::is_mostly_patches(&entry.payload) {
-                continue;
-            }
             let sections = payload::decode(&entry.payload).unwrap_or_default();
             let mut pages = Vec::new();
             for change in sections.iter().filter_map(Section::change) {
@@ -105,12 +94,10 @@ impl Deltas {
         let Some(entry) = context.raft.entry_id(index) else {
             return false;
         };
-        context.raft.configuration().members().iter().any(|member| {
-            let level = levels.format_level_max_of(context, member.id);
-            member.id != context.raft.id()
-                && member.role.replicates()
-                && shares_deltas(context, level.unwrap_or(context.format_level()))
-                && !self.wants_whole_pages(context, member.id, entry.term, index)
+        self.behind_slow_links(context).any(|member| {
+            let level = levels.format_level_max_of(context, member);
+            shares_deltas(context, level.unwrap_or(context.format_level()))
+                && !self.wants_whole_pages(context, member, entry.term, index)
         })
     }
 
@@ -153,7 +140,9 @@ impl Deltas {
         message: Message,
     ) -> Message {
         let level = levels.format_level_max_of(context, to);
-        if !level.is_some_and(|level| shares_deltas(context, level)) {
+        if self.sending.fast_links.contains(&to)
+            || !level.is_some_and(|level| shares_deltas(context, level))
+        {
             return message;
         }
         let mut append = match DeltaAppend::from_plain(message) {

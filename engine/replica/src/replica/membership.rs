@@ -66,7 +66,6 @@ impl Replica {
     /// Reports the current members to the runtime, which connects to them.
     pub(super) fn publish_members(&mut self) {
         let members = self.context.members();
-        self.deltas.note_links(&members);
         self.context
             .effects
             .push_back(Effect::SetMembers { members });

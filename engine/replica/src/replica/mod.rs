@@ -120,6 +120,7 @@ impl Replica {
                 peer,
                 format_level_max,
             } => self.members.levels.connected(peer, format_level_max),
+            Input::FastLinks(peers) => self.deltas.set_fast_links(peers),
             Input::PeerLost { peer } => self.peer_lost(peer),
             Input::Persisted { io } => self.context.raft.step(ToRaft::Persisted { io }),
             Input::EntriesRead { peer, entries } => self.entries_read(peer, entries),

@@ -91,7 +91,7 @@ impl Replica {
         let part_bytes = self.context.config.part_bytes;
         let limits = EntryLimits {
             part_bytes,
-            has_deltas: !self.deltas.has_fast_links(),
+            has_deltas: self.deltas.has_slow_link(&self.context),
         };
         let logged = |database| self.databases.catalogue.logged_digest(database);
         let mut sealed = match allows_chunks {

@@ -212,6 +212,11 @@ pub static SETTINGS: &[Setting] = settings! {
     "log-window": "SIZE" = Size(0, u64::MAX, |it| &mut it.shard.log_window_bytes);
     /// Maximum bytes per second for sending a snapshot to a member
     "snapshot-rate": "SIZE" = Size(MIB, TIB, |it| &mut it.shard.snapshot_bytes_per_second);
+    /// Minimise the traffic between this node and the others, even on fast links
+    ///
+    /// By default, only links below about 500 Mbit/s carry page deltas. With indexes they take a
+    /// seventh of the bytes, but cost CPU time on both nodes.
+    "metered-links": "BOOL" = Switch(|it, on| it.shard.metered_links = on);
 
     ["Webhook"]
     /// POST the captured changes of a database to this URL, in rqlite's format

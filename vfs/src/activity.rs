@@ -15,6 +15,8 @@ const PROGRESS_PAGES: u32 = 256;
 #[derive(Default)]
 pub(crate) struct Activity {
     pub(crate) companion: OnceCell<Arc<dyn Companion>>,
+    /// If the connection is a [scout](crate::scout): how many more pages it may read.
+    pub(crate) scout_reads: Cell<Option<u32>>,
     /// Counted since the start of the transaction or the last progress report.
     pages_read: Cell<u32>,
     pages_written: Cell<u32>,
@@ -36,11 +38,14 @@ impl Activity {
         self.pages_written.set(0);
     }
 
-    /// Counts a page that is about to be read. Reads are never rejected, because a rollback reads
-    /// too.
-    pub(crate) fn reads(&self, epoch: &Epoch) {
+    /// Counts a page that is about to be read. Returns false if the read must be rejected. That
+    /// happens only to a scout, because a rollback reads too.
+    pub(crate) fn reads(&self, epoch: &Epoch) -> bool {
         self.pages_read.update(|pages| pages + 1);
         self.report_progress(epoch);
+        let left = self.scout_reads.get();
+        self.scout_reads.set(left.map(|it| it.saturating_sub(1)));
+        left != Some(0)
     }
 
     /// Counts a page that is about to be written. Returns false if the write must be rejected.

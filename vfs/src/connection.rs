@@ -67,12 +67,28 @@ impl Database {
         }
     }
 
-    fn try_connect(&self, access: OpenFlags) -> Result<Connection, VfsError> {
+    /// Opens the connection of a [`Scout`](crate::Scout).
+    pub(crate) fn connect_as_scout(&self) -> Result<Connection, VfsError> {
+        let connection = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        let is_scout = with_handle(&connection, "main", MainHandle::make_scout) == Some(true);
+        let mode = match is_scout && self.owns(&connection) {
+            true => self.set_up(&connection),
+            false => Err(rusqlite::Error::InvalidQuery),
+        };
+        mode.map_err(|source| self.connect_error("set up a connection", source))?;
+        Ok(connection)
+    }
+
+    fn open(&self, access: OpenFlags) -> Result<Connection, VfsError> {
         self.inner.require_present()?;
         let vfs_name = &*self.inner.vfs.registered_name;
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let connection = Connection::open_with_flags_and_vfs(self.name(), flags, vfs_name)
-            .map_err(|source| self.connect_error("open a connection", source))?;
+        Connection::open_with_flags_and_vfs(self.name(), flags, vfs_name)
+            .map_err(|source| self.connect_error("open a connection", source))
+    }
+
+    fn try_connect(&self, access: OpenFlags) -> Result<Connection, VfsError> {
+        let connection = self.open(access)?;
         let mode = self
             .set_up(&connection)
             .map_err(|source| self.connect_error("set up a connection", source))?;
@@ -113,7 +129,11 @@ impl Database {
         with_handle(connection, "main", is_this).unwrap_or(false)
     }
 
-    fn connect_error(&self, operation: &'static str, source: rusqlite::Error) -> VfsError {
+    pub(crate) fn connect_error(
+        &self,
+        operation: &'static str,
+        source: rusqlite::Error,
+    ) -> VfsError {
         VfsError::Connect {
             operation,
             name: self.name().to_owned(),
@@ -187,7 +207,7 @@ pub fn schema_database(connection: &Connection, schema: &str) -> Option<Database
 }
 
 /// Calls `inspect` with the file handle of a schema, if the handle belongs to this VFS.
-fn with_handle<T>(
+pub(crate) fn with_handle<T>(
     connection: &Connection,
     schema: &str,
     inspect: impl FnOnce(&MainHandle) -> T,

@@ -20,6 +20,11 @@ pub trait DiskWait: Send + Sync {
     /// called if the data is still not cached. If it returns false, the read blocks. Apart from the
     /// reading connection's own lock slots, no lock is held that another connection could need.
     fn before_wait(&self, missing: Missing) -> bool;
+
+    /// Whether reads fail from now on, instead of blocking.
+    fn has_given_up(&self) -> bool {
+        false
+    }
 }
 
 /// A part of a file that is not in the page cache.
@@ -63,6 +68,14 @@ pub(crate) fn may_wait() -> bool {
     callback().is_none()
 }
 
+/// Fails if this thread's callback [has given up](DiskWait::has_given_up).
+pub(crate) fn check_patience() -> io::Result<()> {
+    match callback().is_some_and(|callback| callback.has_given_up()) {
+        true => Err(io::ErrorKind::WouldBlock.into()),
+        false => Ok(()),
+    }
+}
+
 /// Reads as much as the file has at `offset`, and fills the rest with zeros. Returns the number of
 /// bytes that came from the file. The range passed to the callback is rounded to whole blocks of
 /// `block_bytes`.
@@ -89,6 +102,7 @@ pub(crate) fn read(
                     bytes: (end - begin) as usize,
                 };
                 if !callback.before_wait(missing) {
+                    check_patience()?;
                     break;
                 }
             }

@@ -121,6 +121,7 @@ mod repair;
 mod restart;
 mod rollback;
 mod scan;
+mod scout;
 mod spill;
 mod sync;
 mod temporary;
@@ -167,6 +168,7 @@ pub use prune::Retention;
 pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
+pub use scout::{ColdRange, Scout};
 pub use unnamed_file::ScratchFile;
 pub use wal_position::WalPosition;
 

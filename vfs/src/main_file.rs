@@ -182,6 +182,7 @@ impl MainFile {
         if block.is_some_and(|block| block.checksum(number) == crc32fast::hash(into)) {
             return Ok(count);
         }
+        disk_wait::check_patience().map_err(failed)?;
         // A checkpoint may have replaced the page but not yet its checksum, or both between the two
         // reads: SQLite reads the header even while page 1 is being written.
         let _replacing = lock(&self.replacing);

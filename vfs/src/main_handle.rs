@@ -27,7 +27,11 @@ const REGIONS_MAX: usize = 1 << 20;
 pub(crate) struct MainHandle {
     pub(crate) database: Arc<DatabaseInner>,
     pub(crate) epoch: Arc<Epoch>,
-    kind: ViewKind,
+    kind: Cell<ViewKind>,
+    /// Whether SQLite has mapped the index of that view.
+    is_mapped: Cell<bool>,
+    /// Whether it is a [scout](crate::scout) that is running, and so may take WRITE.
+    pub(crate) is_scouting: Cell<bool>,
     /// The slots that this handle holds shared, and those that it holds exclusively; one bit per
     /// slot.
     shared: Cell<u8>,
@@ -46,7 +50,9 @@ impl MainHandle {
         MainHandle {
             database,
             epoch,
-            kind,
+            kind: Cell::new(kind),
+            is_mapped: Cell::new(false),
+            is_scouting: Cell::new(false),
             shared: Cell::new(0),
             exclusive: Cell::new(0),
             snapshot: Cell::new(None),
@@ -56,7 +62,17 @@ impl MainHandle {
     }
 
     fn view(&self) -> &View {
-        self.epoch.view(self.kind)
+        self.epoch.view(self.kind.get())
+    }
+
+    /// Makes it a [scout](crate::scout). Returns false if it has already used its view.
+    pub(crate) fn make_scout(&self) -> bool {
+        let is_unused = !self.is_mapped.get();
+        if is_unused {
+            self.kind.set(ViewKind::Committed);
+            self.activity.scout_reads.set(Some(u32::MAX));
+        }
+        is_unused
     }
 
     /// The last snapshot that was granted, if any.
@@ -79,7 +95,9 @@ impl MainHandle {
 
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
-        self.activity.reads(&self.epoch);
+        if !self.activity.reads(&self.epoch) {
+            return ffi::SQLITE_IOERR_READ;
+        }
         let found = self.read_file(offset, into);
         // Checked after the read, because the file may change as soon as the epoch has ended.
         if self.epoch.is_dead() {
@@ -98,7 +116,7 @@ impl MainHandle {
     pub(crate) fn fetch(&self, offset: u64, bytes: usize) -> Option<PooledPage> {
         let page_bytes = self.database.page_size.as_usize();
         let is_page = bytes == page_bytes && offset.is_multiple_of(page_bytes as u64);
-        if self.kind != ViewKind::Committed || !is_page {
+        if self.kind.get() != ViewKind::Committed || !is_page {
             return None;
         }
         let number = u32::try_from(offset / page_bytes as u64 + 1).ok()?;
@@ -162,6 +180,7 @@ impl MainHandle {
         if self.epoch.is_dead() || region >= REGIONS_MAX || bytes != REGION_BYTES as c_int {
             return Err(ffi::SQLITE_IOERR_SHMMAP);
         }
+        self.is_mapped.set(true);
         Ok(self.view().index.region_address(region, extend))
     }
 
@@ -200,7 +219,7 @@ impl MainHandle {
                 self.activity.begin();
                 self.is_outdated.set(false);
                 self.database.wait_while_parked();
-                let is_live = self.kind == ViewKind::Live;
+                let is_live = self.kind.get() == ViewKind::Live;
                 if is_live && self.database.jointly_committed.load(Ordering::SeqCst) {
                     // SQLite rereads the header and retries after a short delay.
                     return ffi::SQLITE_BUSY;
@@ -245,8 +264,9 @@ impl MainHandle {
                     _ if self.is_outdated.get() => return ffi::SQLITE_BUSY_SNAPSHOT,
                     _ => WritePurpose::Transaction,
                 };
-                let may_write = || {
-                    self.kind == ViewKind::Live && self.database.writable.load(Ordering::Acquire)
+                let may_write = || match self.kind.get() {
+                    ViewKind::Live => self.database.writable.load(Ordering::Acquire),
+                    ViewKind::Committed => self.is_scouting.get(),
                 };
                 self.view().locks.take_write_for_sql(may_write, purpose)
             }
@@ -273,7 +293,7 @@ impl MainHandle {
     fn release_exclusive(&self, mask: u8) {
         let held = self.exclusive.get() & mask;
         self.exclusive.set(self.exclusive.get() & !held);
-        if held & 1 << WRITE != 0 {
+        if held & 1 << WRITE != 0 && self.kind.get() == ViewKind::Live {
             self.database
                 .note_write_released(&self.epoch, &self.activity);
         }

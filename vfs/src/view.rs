@@ -46,7 +46,7 @@ impl View {
     /// end of this view. Calls must not overlap, and nothing else publishes in this view.
     pub(crate) fn advance(&self, header: &IndexHeader, numbers: &[PageNumber]) {
         // A reader that finds the header in the middle of this change waits for this slot. It is
-        // never held for long, because SQL cannot take it in the committed view.
+        // never held for long: in the committed view only a scout takes it, and not during this.
         let _write = self.locks.take_write_for_vfs(Duration::ZERO);
         let first_frame = self.index.live_max_frame() + 1;
         self.index.append(first_frame, numbers.iter().copied());

@@ -66,7 +66,9 @@ impl WalHandle {
 
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
-        self.activity.reads(&self.epoch);
+        if !self.activity.reads(&self.epoch) {
+            return ffi::SQLITE_IOERR_READ;
+        }
         let elsewhere = match self.epoch.frames.read(offset, into) {
             Ok(None) => return ffi::SQLITE_OK,
             Ok(Some(elsewhere)) => elsewhere,
@@ -126,6 +128,9 @@ impl WalHandle {
     }
 
     fn write_part(&self, offset: u64, from: &[u8]) -> Result<(), Failure> {
+        if self.activity.scout_reads.get().is_some() {
+            return Err(Failure::Broken);
+        }
         let frames = &self.epoch.frames;
         match frames.part(offset, from.len())? {
             Part::WalHeader => Ok(frames.write_wal_header(from)?),

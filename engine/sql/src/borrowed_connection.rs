@@ -182,15 +182,15 @@ impl Sql {
         session.stopper().tracker.set_lock_wait(lock_wait);
         session.was_borrowed = true;
         self.runs += 1;
-        let databases = session.databases();
+        let (databases, stopper) = (session.databases(), Arc::clone(session.stopper()));
         let captures = capture(databases.iter());
-        let stopper = Arc::clone(session.stopper());
         let direct = Arc::new(Direct::new(session, self.limits, true));
         let run = OffLoopRun {
             databases,
             serial: self.runs,
             writes: true,
             is_long: true,
+            is_cold: false,
             borrowed: Some((request, Arc::clone(&direct))),
             stopper,
         };

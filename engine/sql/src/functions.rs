@@ -37,6 +37,11 @@ impl Defined {
         Ok(Self(defined))
     }
 
+    pub(super) fn remove_from(&self, connection: &Connection) -> rusqlite::Result<()> {
+        let mut all = self.0.iter();
+        all.try_for_each(|(name, arguments)| connection.remove_function(&**name, *arguments))
+    }
+
     pub(super) fn has(&self, name: &[u8], arguments: c_int) -> bool {
         self.0.iter().any(|(own_name, own_arguments)| {
             own_name.as_bytes().eq_ignore_ascii_case(name)

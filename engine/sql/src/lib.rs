@@ -35,6 +35,7 @@ pub mod reader;
 mod restore;
 mod run;
 mod schemas;
+mod scouts;
 mod session;
 pub mod settings;
 mod statement;
@@ -74,6 +75,7 @@ use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
 use schemas::SessionDatabase;
+pub use scouts::WaitingWrite;
 pub use session::ExpectedParameters;
 use session::SqlSession;
 pub use session::managed_transaction_error;
@@ -116,6 +118,8 @@ struct OffLoopRun {
     serial: u64,
     writes: bool,
     is_long: bool,
+    /// Whether it has missed the page cache.
+    is_cold: bool,
     /// The request and the connection, if the connection is borrowed.
     borrowed: Option<(RequestId, Arc<Direct>)>,
     stopper: Arc<Stopper>,
@@ -437,6 +441,7 @@ impl Sql {
             serial: paused.run,
             writes,
             is_long,
+            is_cold: paused.fetches > 0 || paused.missing().is_some(),
             borrowed: None,
             stopper: Arc::clone(&paused.stopper),
         };

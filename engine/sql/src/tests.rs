@@ -3,6 +3,7 @@ mod extensions;
 mod interrupts;
 mod read_validation;
 mod schema;
+mod scouts;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{

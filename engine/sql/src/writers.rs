@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use ringlite_replica::DatabaseId;
 
+use super::scouts::TimedScout;
 use super::session::SqlSession;
 use super::watch::Stopper;
 
@@ -27,6 +28,7 @@ struct SharedWriter {
     session: Option<Box<SqlSession>>,
     /// Alive as long as the writer exists, on any thread.
     stopper: Weak<Stopper>,
+    scout: Option<TimedScout>,
 }
 
 impl Writers {
@@ -55,6 +57,17 @@ impl Writers {
             writer.stopper = stopper.map(Arc::downgrade).unwrap_or_default();
         }
         writer.session.take()
+    }
+
+    /// A database's scout, which `connect` opens if there is none. It is dropped with the writer.
+    pub(super) fn scout(
+        &mut self,
+        id: DatabaseId,
+        connect: impl FnOnce() -> Option<TimedScout>,
+    ) -> Option<&TimedScout> {
+        let scout = &mut self.0.get_mut(&id)?.scout;
+        *scout = scout.take().or_else(connect);
+        scout.as_ref()
     }
 
     /// Returns a writer after its use. It is dropped if it has been forgotten meanwhile.

@@ -21,6 +21,7 @@ mod removal;
 mod repair;
 mod restart;
 mod rollback;
+mod scouts;
 mod soak;
 mod threads;
 mod transaction_size;

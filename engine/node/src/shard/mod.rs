@@ -39,6 +39,7 @@ mod reads;
 mod repair;
 mod replica_handle;
 mod runs;
+mod scouts;
 mod services;
 pub mod snapshots;
 mod spare;
@@ -77,6 +78,7 @@ pub use ringlite_replica::ticks_to_ms;
 use ringlite_replica::{
     DatabaseId, Driver, Input, NodeAddress, Replica, ShardPlace, Status, request::RequestId,
 };
+use scouts::Scouts;
 pub(crate) use snapshots::SNAPSHOT_RATE_DEFAULT;
 use snapshots::{SnapshotReceiver, SnapshotSender};
 use users::UsersDatabase;
@@ -121,6 +123,7 @@ pub struct Shard {
     sessions_opened: Cell<u64>,
     requests_submitted: Cell<u64>,
     paused_runs: PausedRuns,
+    scouts: Rc<Scouts>,
     digests: Digests,
     times: CommitTimes,
 
@@ -192,6 +195,7 @@ impl Shard {
             sessions_opened: Cell::new(0),
             requests_submitted: Cell::new(0),
             paused_runs: PausedRuns::new(&cores.workers)?,
+            scouts: Scouts::new(&sql),
             digests: Digests::default(),
             clock,
             has_leases: promise_ticks.is_some(),

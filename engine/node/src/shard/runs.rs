@@ -23,6 +23,7 @@ impl Shard {
             && let Some(waiting) = self.waiters.borrow().get(&request)
         {
             (self.sql.borrow_mut()).end_lock_wait(request.session, waiting.received_at);
+            self.scouts.remove(request);
         }
         if work == Work::Borrow {
             return self.lend(request, may_write);
@@ -35,8 +36,9 @@ impl Shard {
                 if !ran.captures.is_empty() {
                     self.time_write(request, started_at);
                 }
-                if matches!(ran.outcome, Outcome::NeedsWriteLock(_)) {
+                if let Outcome::NeedsWriteLock(work) = &ran.outcome {
                     self.mark_slow(request);
+                    self.scouts.add(request, work);
                 }
                 self.trace_end(&ran);
                 Input::Ran(ran)

@@ -285,7 +285,7 @@ impl Driver {
             self.stage = Stage::Closing;
             return;
         }
-        self.replica.apply_deferred();
+        self.replica.begin_iteration();
         self.stage = Stage::Applying;
     }
 

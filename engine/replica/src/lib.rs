@@ -43,6 +43,7 @@ pub mod driver;
 mod error;
 pub mod file_header;
 mod files;
+mod group_commit;
 mod interface;
 mod log_window;
 pub mod member;

@@ -8,6 +8,7 @@ use ringlite_vfs::Capture;
 
 use crate::DatabaseId;
 use crate::batch::{Batch, EntryLimits, LoggedDigest, SealedBatch};
+use crate::group_commit::GroupCommit;
 use crate::payload::DatabaseChange;
 use crate::writes::{Owner, Records};
 
@@ -21,12 +22,14 @@ struct Run {
     first: LogIndex,
     last: LogIndex,
     bytes: usize,
+    commits: usize,
 }
 
 /// The current batch, and the runs of earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Speculation {
     batch: Batch,
+    pub(crate) group: GroupCommit,
     /// The uncommitted runs, oldest first.
     runs: VecDeque<Run>,
     /// The sum of the bytes in `runs`.
@@ -67,6 +70,7 @@ impl Speculation {
     /// Adds a transaction that SQLite has committed.
     pub(crate) fn add(&mut self, database: DatabaseId, capture: Capture) {
         self.batch.add(database, capture);
+        (self.group).added(self.runs.iter().map(|run| run.commits).sum());
     }
 
     /// Records that the latest captures may belong to one transaction across several databases.
@@ -115,7 +119,12 @@ impl Speculation {
     /// Records that a batch was proposed as the entries `first` to `last`.
     pub(crate) fn proposed(&mut self, first: LogIndex, last: LogIndex, sealed: SealedBatch) {
         let bytes = sealed.page_bytes;
-        self.runs.push_back(Run { first, last, bytes });
+        self.runs.push_back(Run {
+            first,
+            last,
+            bytes,
+            commits: self.group.sealed(),
+        });
         self.runs_bytes += bytes;
         let ahead = sealed.ahead.into_iter().map(LargeStep::Ahead);
         self.large.extend(ahead.map(|step| (first, step)));
@@ -164,6 +173,7 @@ impl Speculation {
         {
             self.runs_bytes -= run.bytes;
             self.runs.pop_front();
+            self.group.acknowledged();
         }
         match self.runs.front() {
             Some(run) if run.first <= up_to && !mutation!(HalfARunIsApplied) => run.first.prev(),

@@ -277,20 +277,22 @@ impl Replica {
         Some(effect)
     }
 
-    /// Applies the committed entries that the last iteration has deferred.
-    pub(crate) fn apply_deferred(&mut self) {
+    /// Begins an iteration, and applies the committed entries that the last one has deferred.
+    pub(crate) fn begin_iteration(&mut self) {
+        self.speculation.group.begin_iteration();
         if std::mem::take(&mut self.applies_later) {
             self.commit(self.context.raft.commit());
         }
     }
 
-    /// Whether another iteration has work even without new inputs: requests to resume, deltas to
-    /// expand, or committed entries to apply. A follower defers applying so that it overlaps with
-    /// writing this iteration's entries, for which the leader waits.
+    /// Whether another iteration has work even without new inputs: requests to resume, a batch to
+    /// propose, deltas to expand, or committed entries to apply. A follower defers applying so that
+    /// it overlaps with writing this iteration's entries, for which the leader waits.
     pub(crate) fn has_work(&self) -> bool {
         let may_append = || !self.databases.are_appends_throttled(&self.context);
         self.applies_later
             || self.can_resume()
+            || self.is_batch_growing()
             || self.deltas.has_deltas_to_expand() && may_append()
     }
 

@@ -66,11 +66,19 @@ impl Replica {
     }
 
     pub(super) fn propose_batch(&mut self) {
-        let durable = self.context.raft.durable();
-        let in_flight = self.speculation.runs_after(durable);
-        if in_flight < self.context.config.batches_in_flight_max {
+        if self.is_log_ready() && !self.speculation.group.waits() {
             self.propose_sealed(self.context.format_level() >= CHUNKS_LEVEL);
         }
+    }
+
+    /// Whether the batch waits only for the commits of the next iterations.
+    pub(super) fn is_batch_growing(&self) -> bool {
+        self.speculation.group.waits() && self.is_log_ready()
+    }
+
+    fn is_log_ready(&self) -> bool {
+        let in_flight = self.speculation.runs_after(self.context.raft.durable());
+        in_flight < self.context.config.batches_in_flight_max
     }
 
     /// Proposes the whole batch now, regardless of the entries in flight.

@@ -14,6 +14,8 @@
 //! disturbed. Every flush between the snapshot's beginning and the end of its installation is
 //! looked at, and `INSTALL_IMAGES` sets how many disks of the time around that (10 unless told).
 
+mod patches;
+
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -334,7 +334,7 @@ impl Driver {
 
     fn take_request(&mut self, now_us: u64) {
         if self.is_late(now_us) {
-            return self.enter(Stage::Captures, now_us);
+            return self.end_requests(now_us);
         }
         if self.replica.resume() {
             return;
@@ -345,8 +345,13 @@ impl Driver {
         }
         match self.requests.pop_front() {
             Some(request) => self.replica.step(request),
-            None => self.enter(Stage::Captures, now_us),
+            None => self.end_requests(now_us),
         }
+    }
+
+    fn end_requests(&mut self, now_us: u64) {
+        (self.replica).requests_took(now_us.saturating_sub(self.since_us));
+        self.enter(Stage::Captures, now_us);
     }
 }
 

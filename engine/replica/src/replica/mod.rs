@@ -345,6 +345,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.context.now += 1;
+        self.speculation.group.tick();
         self.context.raft.step(ToRaft::Tick);
         self.react_to_full_disks();
         self.react_to_slow_disk();
@@ -477,6 +478,11 @@ impl Replica {
             "state of an earlier leadership is left"
         );
         assert!(self.context.applied <= self.context.raft.commit());
+    }
+
+    /// Records how long the requests of this iteration have taken.
+    pub(crate) fn requests_took(&mut self, time_us: u64) {
+        self.speculation.group.worked(time_us);
     }
 
     pub(crate) fn begin_round(&mut self) -> bool {

@@ -5,7 +5,7 @@
 //! never borrowed while SQL runs, and only the commit callback borrows `sources`.
 
 #[cfg(capture)]
-mod hook;
+pub(crate) mod hook;
 mod reserved_table;
 mod retention;
 mod transaction_table;

@@ -37,9 +37,9 @@ impl Defined {
         Ok(Self(defined))
     }
 
-    pub(super) fn remove_from(&self, connection: &Connection) -> rusqlite::Result<()> {
-        let mut all = self.0.iter();
-        all.try_for_each(|(name, arguments)| connection.remove_function(&**name, *arguments))
+    /// The name of each, and its number of arguments.
+    pub(super) fn into_signatures(self) -> Vec<(String, c_int)> {
+        self.0
     }
 
     pub(super) fn has(&self, name: &[u8], arguments: c_int) -> bool {

@@ -4,6 +4,7 @@
 //! The write runs on a [`Scout`], which discards its changes. That connection has no virtual
 //! tables and no functions of the application, so a statement that needs one is not scouted.
 
+use std::ffi::CString;
 use std::sync::Arc;
 
 use ringlite_replica::DatabaseId;
@@ -84,19 +85,42 @@ impl TimedScout {
     }
 }
 
-/// Removes what an automatic extension of the application has added to a connection.
+/// Removes what an automatic extension of the application has added to a connection. Only its
+/// replacements of SQLite's own collations stay.
 fn remove_foreign_code(connection: &Connection) -> rusqlite::Result<()> {
-    Defined::of(connection)?.remove_from(connection)?;
+    let functions = Defined::of(connection)?.into_signatures();
     let mut collations: Vec<String> = Vec::new();
     connection.pragma_query(None, "collation_list", |row| {
         row.get("name").map(|name| collations.push(name))
     })?;
     collations.retain(|name| !["BINARY", "NOCASE", "RTRIM"].contains(&&**name));
-    (collations.iter()).try_for_each(|name| connection.remove_collation(&**name))?;
+    #[cfg(capture)]
+    super::capture::hook::remove(connection);
     let none = std::ptr::null_mut();
-    // SAFETY: the connection is open. Null removes each callback, and keeps no module.
+    // SAFETY: the connection is open, and the names are NUL-terminated. Null removes each callback,
+    // and keeps no module.
     unsafe {
         let handle = connection.handle();
+        for encoding in [ffi::SQLITE_UTF8, ffi::SQLITE_UTF16LE, ffi::SQLITE_UTF16BE] {
+            for (name, arguments) in &functions {
+                let name = CString::new(&**name)?;
+                ffi::sqlite3_create_function_v2(
+                    handle,
+                    name.as_ptr(),
+                    *arguments,
+                    encoding,
+                    none,
+                    None,
+                    None,
+                    None,
+                    None,
+                );
+            }
+            for name in &collations {
+                let name = CString::new(&**name)?;
+                ffi::sqlite3_create_collation_v2(handle, name.as_ptr(), encoding, none, None, None);
+            }
+        }
         ffi::sqlite3_drop_modules(handle, std::ptr::null_mut());
         ffi::sqlite3_collation_needed(handle, none, None);
         ffi::sqlite3_update_hook(handle, None, none);

@@ -36,6 +36,11 @@ unsafe extern "C" {
     fn sqlite3_preupdate_blobwrite(connection: *mut ffi::sqlite3) -> c_int;
 }
 
+pub(crate) fn remove(connection: &Connection) {
+    // SAFETY: the connection is open.
+    unsafe { sqlite3_preupdate_hook(connection.handle(), None, std::ptr::null_mut()) };
+}
+
 /// `link` has to be that of the connection's transaction table, which keeps it alive.
 pub(super) fn install(connection: &Connection, link: &Rc<Link>) {
     let link = Rc::as_ptr(link).cast_mut().cast();

@@ -30,7 +30,7 @@ fn commit(database: &Database) {
 fn failure(scout: &Scout, sql: &str) -> Option<ErrorCode> {
     let mut code = None;
     scout.run(999, |it| {
-        code = it.execute_batch(sql).unwrap_err().sqlite_error_code()
+        code = it.execute_batch(sql).unwrap_err().sqlite_error_code();
     });
     code
 }
@@ -68,7 +68,7 @@ fn a_scout_stops_within_an_instruction_that_reads_a_whole_table() {
     let count = |pages_max| {
         let mut result = Ok(());
         scout.run(pages_max, |it| {
-            result = it.execute_batch("SELECT count(*) FROM t NOT INDEXED")
+            result = it.execute_batch("SELECT count(*) FROM t NOT INDEXED");
         });
         result.map_err(|error| error.sqlite_error_code())
     };

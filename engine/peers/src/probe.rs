@@ -3,7 +3,8 @@
 //! arrival the receiver times.
 //!
 //! A test sends probes of growing sizes, and ends at the first that is too slow. So a slow link
-//! wastes few bytes, and the burst that a traffic shaper allows does not pass for speed.
+//! wastes few bytes, and a traffic shaper's burst of less than the last probe does not pass for
+//! speed.
 
 use std::time::{Duration, Instant};
 

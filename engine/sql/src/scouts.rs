@@ -16,6 +16,7 @@ use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
 use super::functions::Defined;
+use super::watch::offload::value_bytes;
 use super::watch::{RunLimits, Watch};
 use super::{Sql, limits, text_functions};
 
@@ -179,8 +180,8 @@ impl Sql {
             ),
             _ => return None,
         };
-        let named_bytes = named.iter().map(|(name, it)| name.len() + bytes_of(it));
-        let bytes: usize = positional.iter().map(bytes_of).chain(named_bytes).sum();
+        let named_bytes = named.iter().map(|(name, it)| name.len() + value_bytes(it));
+        let bytes: usize = positional.iter().map(value_bytes).chain(named_bytes).sum();
         (bytes <= PARAMETER_BYTES_MAX).then(|| WaitingWrite {
             database,
             sql,
@@ -197,13 +198,4 @@ impl Sql {
         let scout = self.writers.scout(write.database, connect)?;
         scout.run(write, &self.limits)
     }
-}
-
-fn bytes_of(value: &Value) -> usize {
-    size_of::<Value>()
-        + match value {
-            Value::Text(text) => text.len(),
-            Value::Blob(blob) => blob.len(),
-            _ => 0,
-        }
 }

@@ -181,16 +181,18 @@ impl Watch {
     }
 }
 
+/// The memory of a parameter.
+pub(in super::super) fn value_bytes(value: &Value) -> usize {
+    size_of::<Value>()
+        + match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(blob) => blob.len(),
+            _ => 0,
+        }
+}
+
 /// Roughly the size of the SQL and the parameters of a request, counted up to [`LARGE_BYTES`].
 fn request_bytes(work: &Work) -> usize {
-    fn value_bytes(value: &Value) -> usize {
-        size_of::<Value>()
-            + match value {
-                Value::Text(text) => text.len(),
-                Value::Blob(blob) => blob.len(),
-                _ => 0,
-            }
-    }
     let all = |values: &[Value]| values.iter().map(value_bytes).sum::<usize>();
     match work {
         Work::Prepare { sql, .. } => sql.len(),

@@ -93,6 +93,8 @@ pub struct Incoming {
     /// Raised when the peer opens a newer connection, so that this one must end.
     superseded: Signal,
     measured: Measurements,
+    /// Whether this node's links are metered.
+    is_metered: bool,
 }
 
 impl Incoming {
@@ -553,6 +555,7 @@ impl Peers {
             address: address.clone(),
             superseded: Signal::default(),
             measured: Measurements::default(),
+            is_metered: self.is_metered.get(),
         });
         let before = self
             .incoming

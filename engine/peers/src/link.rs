@@ -394,10 +394,9 @@ pub async fn receive(
     mut stream: Stream,
     from: NodeId,
     incoming: &Incoming,
-    peers: &Peers,
     deliver: impl FnMut(Message),
 ) {
-    let is_metered = peers.is_metered.get();
+    let is_metered = incoming.is_metered;
     let received = receive_all(&mut stream, from, &incoming.measured, is_metered, deliver);
     futures_lite::future::or(received, incoming.superseded()).await;
 }

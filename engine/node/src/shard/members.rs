@@ -204,7 +204,7 @@ impl Members {
             self.peers.received(from, &message);
             self.replica.push(Input::Receive { from, message });
         };
-        link::receive(stream, from, incoming, &self.peers, deliver).await;
+        link::receive(stream, from, incoming, deliver).await;
         // The peer may have opened another connection in the meantime.
         if self.peers.ended(from, incoming) {
             // Raft starts over with a probe.

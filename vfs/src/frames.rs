@@ -262,8 +262,8 @@ impl Frames {
             };
             if let Some(older) = self.newest_at_horizon.insert(number, index)
                 && older >= kept
-                && self.supersede(older, index, &mut superseded)
             {
+                self.supersede(older, index, &mut superseded);
                 self.pruned.dropped += 1;
             }
         }

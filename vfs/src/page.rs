@@ -125,13 +125,15 @@ impl Page {
         page
     }
 
-    /// A copy that `edit` has changed.
-    pub(crate) fn edited(&self, edit: impl FnOnce(&mut [u8])) -> Page {
-        let mut page = Page::from(&self[..]);
-        if let Some(unshared) = Arc::get_mut(&mut page.0) {
+    /// The image that `edit` makes of this one. It is copied only if it has clones.
+    pub(crate) fn edited(mut self, edit: impl FnOnce(&mut [u8])) -> Page {
+        if Arc::get_mut(&mut self.0).is_none() {
+            self = Page::from(&self[..]);
+        }
+        if let Some(unshared) = Arc::get_mut(&mut self.0) {
             edit(unshared);
         }
-        page
+        self
     }
 }
 

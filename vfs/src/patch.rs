@@ -52,6 +52,12 @@ impl Patch {
         encoder.finish(checksum)
     }
 
+    /// A patch without ranges, which only verifies an image.
+    pub(crate) fn empty(checksum: u32) -> Patch {
+        // An allocation of its own, because the address identifies a frame's patch.
+        Encoder::with_capacity(0).finish(checksum)
+    }
+
     /// A patch from its [`checksum`](Patch::checksum) and its [`encoded`](Patch::encoded) ranges.
     /// `None` if a range is empty, truncated, out of order or beyond the largest page.
     pub fn decode(checksum: u32, encoded: &[u8]) -> Option<Patch> {
@@ -86,7 +92,7 @@ impl Patch {
     pub fn apply(&self, base: &Page) -> Option<Page> {
         let page = self.fits(base.len()).then(|| {
             let overwrite = |page: &mut [u8]| self.overwrite(page);
-            base.edited(overwrite)
+            base.clone().edited(overwrite)
         })?;
         (crc32fast::hash(&page) == self.checksum).then_some(page)
     }
@@ -231,7 +237,9 @@ mod tests {
     #[test]
     fn a_patch_has_the_documented_bytes() {
         let base = Page::from(&[0; 512][..]);
-        let page = base.edited(|page| (page[31], page[32], page[511]) = (1, 2, 3));
+        let page = base
+            .clone()
+            .edited(|page| (page[31], page[32], page[511]) = (1, 2, 3));
         let mut expected = vec![0; 4 + 32 + 4 + 16];
         expected[..4].copy_from_slice(&[1, 0, 2, 0]);
         expected[36..40].copy_from_slice(&[31, 0, 1, 0]);
@@ -265,7 +273,7 @@ mod tests {
 
         #[test]
         fn merged_patches_repair_any_mixture_of_their_images(images in images(), mixture: u64) {
-            let torn = images[0].edited(|page| {
+            let torn = images[0].clone().edited(|page| {
                 for (sector, bytes) in page.chunks_mut(128).enumerate() {
                     let version = mixture.rotate_left(3 * sector as u32) as usize % images.len();
                     bytes.copy_from_slice(&images[version][sector * 128..][..128]);
@@ -280,7 +288,7 @@ mod tests {
         fn a_corrupt_base_is_detected_or_overwritten(images in images(), at: prop::sample::Index) {
             let (patch, at) = (merged(&images), at.index(images[0].len()));
             let is_overwritten = patch.covered().any(|range| range.contains(&at));
-            let result = patch.apply(&images[0].edited(|page| page[at] ^= 1));
+            let result = patch.apply(&images[0].clone().edited(|page| page[at] ^= 1));
             prop_assert_eq!(result.as_ref(), images.last().filter(|_| is_overwritten));
         }
     }

@@ -3,6 +3,9 @@
 //! Such a frame links to the previous frame of its page. The links form a chain that ends at a
 //! whole image or at the database file. Pruning merges a superseded frame into the next one, so
 //! chains stay short. A patched frame may also cache its image.
+//!
+//! A whole image is merged by overwriting it in place. The result is verified only when it is read,
+//! like any rebuilt page, since most are superseded before that.
 
 use std::collections::VecDeque;
 
@@ -16,12 +19,35 @@ const CACHED_IMAGES_MIN: usize = 16;
 /// The memory that an allocation of ranges takes besides their bytes.
 const PATCH_OVERHEAD_BYTES: usize = 32;
 
-#[derive(Clone)]
 pub(super) struct Patched {
     patch: Patch,
-    /// How many frames back the base is; `None` if it is in the file. A restart of the WAL does not
-    /// change this, and removes only frames whose pages are in the file.
-    distance: Option<u32>,
+    base: Base,
+}
+
+enum Base {
+    File,
+    /// How many frames back it is. A restart of the WAL does not change this, and removes only
+    /// frames whose pages are in the file.
+    Frame(u32),
+    /// An image into which the ranges have been written. The patch has only its checksum left.
+    Merged(Page),
+}
+
+impl Base {
+    /// The base of `frame`, which is in the frame `base` or else in the file.
+    fn of(frame: u32, base: Option<u32>) -> Base {
+        base.map_or(Base::File, |base| Base::Frame(frame - base))
+    }
+}
+
+impl Patched {
+    fn bytes(&self) -> usize {
+        let image_bytes = match &self.base {
+            Base::Merged(image) => image.len(),
+            Base::File | Base::Frame(_) => 0,
+        };
+        self.patch.encoded().len() + PATCH_OVERHEAD_BYTES + image_bytes
+    }
 }
 
 /// The memory of the patched frames of a store.
@@ -40,7 +66,7 @@ impl PatchMemory {
     fn add(&mut self, frame: &Frame) {
         if let Some(patched) = &frame.patched {
             self.frames += 1;
-            self.patch_bytes += patched.patch.encoded().len() + PATCH_OVERHEAD_BYTES;
+            self.patch_bytes += patched.bytes();
             self.cached_images += usize::from(frame.page.is_some());
         }
     }
@@ -48,7 +74,7 @@ impl PatchMemory {
     pub(super) fn remove(&mut self, frame: &Frame) {
         if let Some(patched) = &frame.patched {
             self.frames -= 1;
-            self.patch_bytes -= patched.patch.encoded().len() + PATCH_OVERHEAD_BYTES;
+            self.patch_bytes -= patched.bytes();
             self.cached_images -= usize::from(frame.page.is_some());
         }
     }
@@ -66,33 +92,51 @@ impl PatchMemory {
 }
 
 impl Frame {
-    /// Makes this frame independent of `base`, which its patch applies to. Returns false if the
-    /// patch does not match that image, which reading the frame then reports.
-    fn absorb(&mut self, base: (Option<Patched>, Option<Page>)) -> bool {
-        let Some(own) = &self.patched else {
-            return true;
+    /// Takes out its patch, and its image unless that is only cached, which goes to `freed`.
+    fn take_content(&mut self, freed: &mut Vec<Page>) -> Option<Content> {
+        let Some(Patched { patch, base }) = self.patched.take() else {
+            return self.page.take().map(Content::Image);
         };
-        self.patched = match base {
-            (Some(earlier), _) => {
-                let patch = match mutation!(RangeDropped) {
-                    true => own.patch.clone(),
-                    false => earlier.patch.then(&own.patch),
-                };
-                let distance = own.distance.zip(earlier.distance).map(|(a, b)| a + b);
-                let is_whole = (self.page.as_ref()).is_some_and(|it| !patch.is_small(it.len()));
-                (!is_whole).then_some(Patched { patch, distance })
-            }
-            (None, image) => {
-                let page = self.page.take().or_else(|| own.patch.apply(&image?));
-                let Some(page) = page else {
-                    return false;
-                };
-                self.page = Some(page);
-                None
-            }
-        };
-        true
+        freed.extend(self.page.take());
+        Some(match base {
+            Base::File => Content::Patch(patch, None),
+            Base::Frame(distance) => Content::Patch(patch, Some(distance)),
+            Base::Merged(image) => Content::Image(image),
+        })
     }
+
+    /// Takes over the content of the frame `distance` frames back, if that is its base. Returns an
+    /// image that it does not need.
+    fn absorb(&mut self, distance: u32, content: Content) -> Option<Page> {
+        let is_linked = |own: &mut Patched| matches!(own.base, Base::Frame(to) if to == distance);
+        match (self.patched.take_if(is_linked), content) {
+            (Some(own), Content::Patch(earlier, further)) => {
+                let patch = match mutation!(RangeDropped) {
+                    true => own.patch,
+                    false => earlier.then(&own.patch),
+                };
+                let base = further.map_or(Base::File, |further| Base::Frame(distance + further));
+                let is_whole = (self.page.as_ref()).is_some_and(|it| !patch.is_small(it.len()));
+                self.patched = (!is_whole).then_some(Patched { patch, base });
+            }
+            (Some(own), Content::Image(image)) if self.page.is_none() => {
+                self.patched = Some(Patched {
+                    patch: Patch::empty(own.patch.checksum()),
+                    base: Base::Merged(image.edited(|page| own.patch.overwrite(page))),
+                });
+            }
+            (_, Content::Image(image)) => return Some(image),
+            (None, Content::Patch(..)) => {}
+        }
+        None
+    }
+}
+
+/// What a superseded frame passes on to the next frame of its page.
+enum Content {
+    Image(Page),
+    /// With the distance to the frame that has its base, unless that is in the file.
+    Patch(Patch, Option<u32>),
 }
 
 impl Frames {
@@ -115,22 +159,15 @@ impl Frames {
         Some(result)
     }
 
-    /// Drops the content of the frame `older`, given that `newer` holds the same page. Its image
-    /// goes to `freed`. Returns false if it is still needed.
-    pub(super) fn supersede(&mut self, older: usize, newer: usize, freed: &mut Vec<Page>) -> bool {
-        let link = self.in_memory(newer).and_then(|it| it.patched.as_ref());
-        if link.and_then(|it| it.distance) == Some((newer - older) as u32) {
-            let base = self.in_memory(older);
-            let base = base.map(|it| (it.patched.clone(), it.page.clone()));
-            if base.and_then(|base| self.change(newer, |frame| frame.absorb(base))) != Some(true) {
-                return false;
-            }
-        }
-        let dropped = self.change(older, |frame| {
-            frame.patched = None;
-            freed.extend(frame.page.take());
-        });
-        dropped.is_some()
+    /// Drops the content of the frame `older`, given that `newer` holds the same page. Images that
+    /// are no longer needed go to `freed`.
+    pub(super) fn supersede(&mut self, older: usize, newer: usize, freed: &mut Vec<Page>) {
+        let content = self.change(older, |frame| frame.take_content(freed));
+        let Some(content) = content.flatten() else {
+            unreachable!("frame {older} is committed, in memory, and not superseded yet");
+        };
+        let unneeded = self.change(newer, |frame| frame.absorb((newer - older) as u32, content));
+        freed.extend(unneeded.flatten());
     }
 
     /// Follows the chain of a frame. Returns its end, and the patches after that, oldest first.
@@ -140,18 +177,21 @@ impl Frames {
         index: usize,
         uses_cache: bool,
     ) -> Result<(Image, Vec<Patch>), FrameFault> {
-        let (mut next, mut patches) = (Some(index), Vec::new());
+        let (mut next, mut base, mut patches) = (Some(index), Image::Checkpointed, Vec::new());
         while let Some(index) = next
             && let Some(frame) = self.in_memory(index)
             && let Some(patched) = &frame.patched
             && !(uses_cache && frame.page.is_some())
         {
             patches.push(patched.patch.clone());
-            next = (patched.distance).and_then(|distance| index.checked_sub(distance as usize));
+            (next, base) = match &patched.base {
+                Base::File => (None, base),
+                Base::Frame(distance) => (index.checked_sub(*distance as usize), base),
+                Base::Merged(image) => (None, Image::InMemory(image.clone())),
+            };
         }
         patches.reverse();
-        let base = next.map_or(Ok(Image::Checkpointed), |index| self.image(index))?;
-        Ok((base, patches))
+        Ok((next.map_or(Ok(base), |index| self.image(index))?, patches))
     }
 
     fn evict(&mut self, page_bytes: usize) {
@@ -182,7 +222,7 @@ impl FrameStore {
                 checksum: Some(patch.checksum()),
                 patched: Some(Patched {
                     patch: patch.clone(),
-                    distance: base.map(|base| frames.length as u32 + 1 - base),
+                    base: Base::of(frames.length as u32 + 1, base),
                 }),
             };
             frames.patches.add(&frame);
@@ -196,8 +236,11 @@ impl FrameStore {
     pub(crate) fn attach_patches(&self, patches: Vec<(u32, Patch, Option<u32>)>) {
         let mut frames = write_lock(&self.frames);
         for (frame, patch, base) in patches {
-            let (index, distance) = (frame as usize - 1, base.map(|base| frame - base));
-            frames.change(index, |it| it.patched = Some(Patched { patch, distance }));
+            let (index, base) = (frame as usize - 1, Base::of(frame, base));
+            frames.change(index, |it| {
+                it.checksum = Some(patch.checksum());
+                it.patched = Some(Patched { patch, base });
+            });
             frames.patches.cached.push_back(index);
         }
         frames.evict(self.page_bytes);
@@ -210,7 +253,11 @@ impl FrameStore {
         let is_same = |own: &Patched| std::ptr::eq(own.patch.encoded(), patch.encoded());
         let lacks_it = |it: &Frame| it.page.is_none() && it.patched.as_ref().is_some_and(is_same);
         if frames.in_memory(index).is_some_and(lacks_it) {
-            frames.change(index, |frame| frame.page = Some(page.clone()));
+            frames.change(index, |frame| {
+                frame.page = Some(page.clone());
+                // The verified image replaces the merged one.
+                (frame.patched).take_if(|own| matches!(own.base, Base::Merged(_)));
+            });
             frames.patches.cached.push_back(index);
             frames.evict(self.page_bytes);
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::common::{Node, assert_integrity, code, content};
 use ringlite_vfs::{
-    Companion, Database, LargeCommit, Progress, Refusal, Staged, Verdict, Vfs, VfsOptions,
+    Companion, Database, LargeCommit, Progress, Reach, Refusal, Staged, Verdict, Vfs, VfsOptions,
     accompany, take_refusal,
 };
 use rusqlite::{Connection, ErrorCode};
@@ -222,4 +222,23 @@ fn a_corrupt_page_of_its_spill_file_is_not_returned() {
         .leader
         .read_pages_at(&pair.leader.commit_point(), &mut |_, _| {});
     assert!(read.unwrap_err().to_string().contains("is corrupt"));
+}
+
+#[test]
+fn a_spilled_commit_that_becomes_patches_keeps_its_checksums_without_cached_images() {
+    let (node, database) = database();
+    node.vfs.capture_bases(Some(Reach::Disk));
+    let sql = database.connect().unwrap();
+    (sql.execute_batch("CREATE TABLE t (a DEFAULT 2, b)")).unwrap();
+    sql.execute_batch(LARGE).unwrap();
+    database.take_capture().unwrap();
+    (sql.execute_batch("UPDATE t SET a = 3 WHERE rowid % 8 = 0")).unwrap();
+    let capture = database.take_capture().unwrap();
+    assert!(capture.bases.len() > 100, "{}", capture.bases.len());
+    let digest = database.content_digest(&capture.commit_point).unwrap();
+    database.limit_cached_images(0);
+    assert_eq!(
+        database.content_digest(&capture.commit_point).unwrap(),
+        digest
+    );
 }

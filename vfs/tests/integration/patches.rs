@@ -339,3 +339,24 @@ fn patches_take_less_memory_than_their_pages() {
         assert!(database.wal_bytes() < pages * PAGE_BYTES as u64 / 2);
     }
 }
+
+#[test]
+fn an_image_that_pruning_has_patched_is_verified_and_its_clones_are_unchanged() {
+    let mut pair = Pair::new();
+    pair.write(UPDATE);
+    let (entry, right) = (pair.log.pop().unwrap(), image(&pair.leader));
+    let right = &right[SMALL.0 as usize - 1];
+    // The patch overwrites the last byte, but not the other one.
+    for (flipped, is_wrong) in [(PAGE_BYTES - 1, false), (1_000, true)] {
+        let mut bytes = right.clone();
+        bytes[flipped] ^= 1;
+        let base = [(SMALL, Page::from(&bytes[..]))];
+        pair.follower.apply(&base, entry.page_count).unwrap();
+        for _ in 0..2 {
+            let end = entry.apply_to(&pair.follower);
+            pair.follower.prune(&[end]).unwrap();
+        }
+        assert_eq!(is_corrupt(&pair.follower), is_wrong);
+        assert_eq!(base[0].1[..], bytes);
+    }
+}

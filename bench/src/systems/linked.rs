@@ -18,6 +18,8 @@ use crate::usage::Usage;
 const NODES: usize = 3;
 const CLIENT_PORT: u16 = 4001;
 const PEER_PORT: u16 = 4002;
+/// The length of an uncounted load after the links have changed their speed.
+const ADAPTATION: Duration = Duration::from_secs(2);
 
 fn addresses(port: u16) -> Vec<String> {
     let address = |id| format!("{}:{port}", Network::address(id));
@@ -37,6 +39,8 @@ pub(crate) struct Traffic {
 pub(crate) struct LinkedCluster {
     remote: Remote<Rqlite>,
     network: Network,
+    /// The speed of the links, or 0 if they are unlimited.
+    mbit: u32,
     _directory: TempDir,
 }
 
@@ -59,6 +63,7 @@ impl LinkedCluster {
         let mut cluster = Self {
             remote: Remote::of_nodes(nodes, &clients)?,
             network,
+            mbit: 0,
             _directory: directory,
         };
         cluster
@@ -66,6 +71,16 @@ impl LinkedCluster {
             .execute([&[Operation::Define(MARKER_TABLE)], preparation].concat())?;
         cluster.remote.wait_for_followers()?;
         Ok(cluster)
+    }
+
+    /// Ringlite measures a link only while it carries entries, and encodes them for its speed.
+    fn change_speed(&mut self, mbit: u32, load: Load) -> Result<(), MeasureError> {
+        self.network.limit(mbit)?;
+        if std::mem::replace(&mut self.mbit, mbit) != mbit {
+            self.remote.load(load, ADAPTATION)?;
+            self.remote.wait_for_followers()?;
+        }
+        Ok(())
     }
 
     /// Applies a load over links of `mbit` Mbit/s. The byte counts cover the warm-up, and the time
@@ -77,7 +92,7 @@ impl LinkedCluster {
         length: Duration,
         clean_stop: bool,
     ) -> Result<Traffic, MeasureError> {
-        self.network.limit(mbit)?;
+        self.change_speed(mbit, load)?;
         let leader = self.remote.leader()?.id();
         let sent = || network::sent_bytes(leader).map_err(MeasureError::Processes);
         let sent_before = sent()?;

@@ -88,7 +88,7 @@ impl TimedScout {
 
 /// Removes what an automatic extension of the application has added to a connection. Only its
 /// replacements of SQLite's own collations stay.
-fn remove_foreign_code(connection: &Connection) -> rusqlite::Result<()> {
+pub(crate) fn remove_foreign_code(connection: &Connection) -> rusqlite::Result<()> {
     let functions = Defined::of(connection)?.into_signatures();
     let mut collations: Vec<String> = Vec::new();
     connection.pragma_query(None, "collation_list", |row| {

@@ -1,6 +1,7 @@
 //! Scouts run writes without any effect, next to the real writer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ringlite_vfs::{Database, Scout};
 use rusqlite::{Connection, ErrorCode};
@@ -105,4 +106,23 @@ fn a_scout_does_not_disturb_commits_readers_and_checkpoints_on_another_thread() 
         assert_eq!(counts, Vec::from_iter((1..=600_i64).map(Some)));
     });
     assert_integrity(&reader);
+}
+
+#[test]
+fn the_committed_view_does_not_advance_while_a_scout_runs() {
+    let node = Node::new();
+    let (database, sql, scout) = table(&node);
+    sql.execute_batch(INSERT).unwrap();
+    let (shown, is_shown) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        scout.run(999, |_| {
+            scope.spawn(|| {
+                commit(&database);
+                shown.send(()).unwrap();
+            });
+            assert!(is_shown.recv_timeout(Duration::from_millis(200)).is_err());
+        });
+    });
+    let reader = database.connect_committed().unwrap();
+    assert_eq!(number(&reader, "SELECT count(*) FROM t"), 1);
 }

@@ -161,3 +161,29 @@ fn a_scout_calls_no_function_of_the_application_and_ends_in_time() {
     finish(&mut cold.sql, cold.holder).unwrap();
     assert_eq!(count(&mut cold.sql, "u"), Value::Integer(0));
 }
+
+#[test]
+fn a_scout_keeps_nothing_that_an_automatic_extension_has_added() {
+    let connection = rusqlite::Connection::open_in_memory().unwrap();
+    let flags = rusqlite::functions::FunctionFlags::SQLITE_UTF8;
+    (connection.create_scalar_function("added", 0, flags, |_| Ok(1))).unwrap();
+    connection.create_collation("added", str::cmp).unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&calls);
+    let hook = move |_, _: &str, _: &str, _| _ = counter.fetch_add(1, Ordering::Relaxed);
+    connection.update_hook(Some(hook)).unwrap();
+    let succeeding = || {
+        [
+            "CREATE TABLE IF NOT EXISTS t (a); INSERT INTO t VALUES ('b' < 'a' COLLATE NOCASE)",
+            "SELECT added()",
+            "SELECT 'b' < 'a' COLLATE added",
+            "CREATE VIRTUAL TABLE v USING fts5 (a); DROP TABLE v",
+        ]
+        .map(|sql| connection.execute_batch(sql).is_ok())
+    };
+    assert_eq!(succeeding(), [true; 4]);
+    assert!(calls.swap(0, Ordering::Relaxed) > 0);
+    crate::scouts::remove_foreign_code(&connection).unwrap();
+    assert_eq!(succeeding(), [true, false, false, false]);
+    assert_eq!(calls.load(Ordering::Relaxed), 0);
+}

@@ -1,9 +1,9 @@
 //! Keeps checkpoints and writers in step.
 //!
 //! A checkpoint shares the disk with the log, so it is spread out: it is due to end when its WAL
-//! has grown by a third. If the disk cannot keep up even at full speed, the writers are slowed
-//! down, the more the closer the WAL is to its limit. A follower delays the appends of its leader
-//! instead.
+//! has grown by a certain fraction. If the disk cannot keep up even at full speed, the writers are
+//! slowed down, the more the closer the WAL is to its limit. A follower delays the appends of its
+//! leader instead.
 
 use super::checkpoint::{is_urgent, pending_log_bytes};
 use super::{DatabaseState, Databases};
@@ -13,6 +13,8 @@ use crate::context::Context;
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
 const GROWTH_DIVISOR: u64 = 3;
+/// The same for a patched WAL, which grows more slowly.
+const PATCHED_GROWTH_DIVISOR: u64 = 8;
 /// A checkpoint does not pause once its database has had no commit for this many ticks.
 const IDLE_TICKS: u64 = 10;
 
@@ -86,7 +88,11 @@ impl Databases {
             return unpaced(0);
         };
         let grown_bytes = state.retained_bytes().saturating_sub(start.retained_bytes);
-        let due_percent = 100 * GROWTH_DIVISOR * grown_bytes / start.retained_bytes.max(1);
+        let divisor = match state.is_patched(&context.config) {
+            true => PATCHED_GROWTH_DIVISOR,
+            false => GROWTH_DIVISOR,
+        };
+        let due_percent = 100 * divisor * grown_bytes / start.retained_bytes.max(1);
         let is_idle = context.now - state.file.committed_at >= IDLE_TICKS;
         CheckpointPace {
             due_percent: due_percent.min(100),

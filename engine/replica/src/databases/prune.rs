@@ -28,7 +28,7 @@ impl DatabaseState {
     /// Whether checkpoints are made rarer, because they would write more than the patches in the
     /// log. That takes memory, of which about 100 bytes per frame are not counted. So it does not
     /// apply to WALs that share their memory.
-    fn is_patched(&self, config: &Config) -> bool {
+    pub(super) fn is_patched(&self, config: &Config) -> bool {
         config.shared_wal_bytes.is_none()
             && self.file.retention.saved_bytes > config.checkpoint_bytes / PATCHED_SAVING_DIVISOR
     }

@@ -1,4 +1,4 @@
-//! The readers of what a caller of HTTP asks: parameters of a URL, and statements in JSON.
+//! The parsers of HTTP requests: ordinary heads, the parameters of a URL, and statements in JSON.
 
 #![no_main]
 

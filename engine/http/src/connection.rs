@@ -1,19 +1,22 @@
 //! Serves a client connection on one executor, until it closes or has to move to another.
 //!
-//! hyper's state cannot move. So the socket records each request until its executor is known, and
-//! the next executor parses it again.
+//! A shard serves [ordinary] requests itself. At the first other one, hyper takes over until the
+//! connection moves. hyper's state cannot move. So the socket records each request until its
+//! executor is known, and the next executor parses it again.
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
 use std::io::{self, ErrorKind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use futures_lite::future::yield_now;
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode, Version};
@@ -21,6 +24,7 @@ use ringlite_runtime::executor;
 
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;
+use super::ordinary::{self, Unparsed};
 use super::placement::{self, Arrival, Client, Executor, MovedConnection};
 use super::relay::Forwardable;
 use super::request_body::RequestBody;
@@ -31,6 +35,8 @@ use super::{Http, Shared, changes, origins, routes};
 
 /// The maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// A request that takes longer to arrive is left to hyper, whose path has the timeouts for bodies.
+const ORDINARY_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Serves a connection in a task of this executor.
 pub(super) fn spawn(http: &Rc<Http>, socket: ClientSocket, client: Client) {
@@ -94,13 +100,92 @@ struct Connection<'a> {
     response: RefCell<Option<Response>>,
     /// Where the current request continues.
     destination: Cell<Option<Executor>>,
-    /// Whether the current poll of its task has produced a response.
+    /// Whether the current poll of its task has produced a response. A pipelined request then
+    /// yields first.
     has_responded: Cell<bool>,
+}
+
+/// Who has sent a request, as far as the headers of its response depend on that.
+struct Sender {
+    origin: Option<HeaderValue>,
+    is_relay: bool,
 }
 
 impl Connection<'_> {
     /// Serves requests. Returns the executor on which the connection continues, if it does.
     async fn run(&self, open: &Registration) -> io::Result<Option<Executor>> {
+        if self.http.executor != Executor::Thread {
+            self.run_ordinary(open).await?;
+        }
+        self.run_hyper(open).await
+    }
+
+    /// Serves requests until hyper has to take over. The socket then still has the current one.
+    async fn run_ordinary(&self, open: &Registration) -> io::Result<()> {
+        let (http, socket) = (self.http, self.socket);
+        let mut stops = pin!(http.shutdown.stops(open, || false));
+        while let Some((mut request, bytes)) = self.next_ordinary(stops.as_mut()).await? {
+            if self.has_responded.get() {
+                yield_now().await;
+            }
+            let password = Password::of(http, &request.parts);
+            if self.executor_for(&request.parts, Some(bytes as u64), &password) != http.executor {
+                break;
+            }
+            let sender = self.begin(&mut request.parts);
+            let served = pin!(async {
+                let admitted = admission::admit(http, self.caller, &request.parts, password);
+                Ok(match admitted.await {
+                    Ok(ref context) => routes::serve_whole(http, context, &mut request).await,
+                    Err(rejection) => rejection,
+                })
+            });
+            let flushes = async { Err(socket.flush_probes().await) };
+            let mut response = served.or(self.client_gone()).or(flushes).await?;
+            if !ordinary::can_encode(&response) {
+                self.response.replace(Some(response));
+                break;
+            }
+            self.finish(sender, &mut response);
+            let encoded = ordinary::encode(&mut response).await?;
+            socket.respond(bytes, &encoded).await?;
+            self.has_responded.set(true);
+        }
+        Ok(())
+    }
+
+    /// Waits for a request and returns it with its size; `None` if hyper has to take over.
+    async fn next_ordinary(
+        &self,
+        mut stops: Pin<&mut impl Future<Output = ()>>,
+    ) -> io::Result<Option<(Forwardable, usize)>> {
+        let mut deadline = None;
+        poll_fn(|context| {
+            loop {
+                if !self.socket.unread().is_empty() {
+                    match ordinary::parse(&self.socket.unread()) {
+                        Err(Unparsed::Incomplete) => {}
+                        parsed => return Poll::Ready(Ok(parsed.ok())),
+                    }
+                    deadline.get_or_insert_with(|| executor::sleep(ORDINARY_TIME_MAX));
+                }
+                match self.socket.poll_receive(context)? {
+                    Poll::Ready(true) => {}
+                    Poll::Ready(false) => return Poll::Ready(Ok(None)),
+                    Poll::Pending => break,
+                }
+            }
+            self.has_responded.set(false);
+            let is_late = (deadline.as_mut()).is_some_and(|it| it.poll(context).is_ready());
+            match is_late || stops.as_mut().poll(context).is_ready() {
+                true => Poll::Ready(Ok(None)),
+                false => self.socket.poll_head_timeout(context).map(Err),
+            }
+        })
+        .await
+    }
+
+    async fn run_hyper(&self, open: &Registration) -> io::Result<Option<Executor>> {
         let service = service_fn(|request| self.serve_request(request));
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX).half_close(true);
@@ -143,10 +228,7 @@ impl Connection<'_> {
         let (parts, body) = request.into_parts();
         let bytes = self.socket.begin_request(body.size_hint().exact());
         let password = Password::of(self.http, &parts);
-        let executor = match (&*self.response.borrow(), &password) {
-            (Some(_), _) | (_, Password::Unverified) => Executor::Thread,
-            _ => placement::executor_for(self.http, &parts, bytes),
-        };
+        let executor = self.executor_for(&parts, bytes, &password);
         if executor != self.http.executor {
             self.move_to(executor);
         } else if executor == Executor::Thread {
@@ -162,13 +244,23 @@ impl Connection<'_> {
             if self.has_responded.get() {
                 yield_now().await;
             }
-            let gone = async {
-                self.socket.client_gone().await;
-                Err(ErrorKind::ConnectionReset.into())
-            };
             let responded = pin!(self.respond(&mut request, &mut incoming, password));
-            async { Ok(responded.await) }.or(gone).await
+            async { Ok(responded.await) }.or(self.client_gone()).await
         }
+    }
+
+    fn executor_for(&self, request: &Parts, bytes: Option<u64>, password: &Password) -> Executor {
+        match (&*self.response.borrow(), password) {
+            // It is sent from here, unless it is a large result.
+            (Some(_), _) => self.http.executor,
+            (None, Password::Unverified) => Executor::Thread,
+            (None, _) => placement::executor_for(self.http, request, bytes),
+        }
+    }
+
+    async fn client_gone(&self) -> io::Result<Response> {
+        self.socket.client_gone().await;
+        Err(ErrorKind::ConnectionReset.into())
     }
 
     fn move_to(&self, executor: Executor) {
@@ -183,13 +275,8 @@ impl Connection<'_> {
         password: Password,
     ) -> Response {
         let (http, parts) = (self.http, &mut request.parts);
-        let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
-        let is_relayed = parts.headers.contains_key(FORWARDED);
-        self.is_peer.set(self.is_peer.get() || is_relayed);
-        let is_event_source = changes::is_event_source(parts);
-        if origins::may_be_foreign(parts, &http.node.http_access) {
-            (parts.headers).insert(origins::NO_CREATE, HeaderValue::from_static("1"));
-        }
+        let (version, is_event_source) = (parts.version, changes::is_event_source(parts));
+        let sender = self.begin(parts);
         if self.response.borrow().is_some() {
             Box::pin(body.discard()).await;
         }
@@ -214,7 +301,6 @@ impl Connection<'_> {
             response = Box::pin(changes::invite_retry(http, response)).await;
         }
         self.has_responded.set(true);
-        http.status_counter.count(response.status());
         if version == Version::HTTP_10
             && response.body().size_hint().exact().is_none()
             && !response.headers().contains_key(header::CONTENT_LENGTH)
@@ -227,10 +313,28 @@ impl Connection<'_> {
         } else {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        if is_relayed {
+        self.finish(sender, &mut response);
+        response
+    }
+
+    /// Prepares a request for its admission.
+    fn begin(&self, request: &mut Parts) -> Sender {
+        let is_relay = request.headers.contains_key(FORWARDED);
+        self.is_peer.set(self.is_peer.get() || is_relay);
+        if origins::may_be_foreign(request, &self.http.node.http_access) {
+            (request.headers).insert(origins::NO_CREATE, HeaderValue::from_static("1"));
+        }
+        let origin = request.headers.get(header::ORIGIN).cloned();
+        Sender { origin, is_relay }
+    }
+
+    /// Counts a response, and adds the headers that all have.
+    fn finish(&self, sender: Sender, response: &mut Response) {
+        self.http.status_counter.count(response.status());
+        let headers = response.headers_mut();
+        if sender.is_relay {
             headers.insert(WRITE_TAG, HeaderValue::from_static("1"));
         }
-        admission::add_headers(http, headers, origin);
-        response
+        admission::add_headers(self.http, headers, sender.origin);
     }
 }

@@ -1,8 +1,7 @@
 //! Percent-encodes characters that clients leave unescaped in a URL and that hyper would reject.
 //!
-//! That requires knowing where each request of a connection starts. hyper remains the only parser:
-//! it is never given bytes past a point where a request may end, and it reports the length of each
-//! body.
+//! That requires knowing where each request of a connection starts. This module parses none: hyper is
+//! never given bytes past a point where a request may end, and it reports the length of each body.
 
 /// The position in a connection's stream of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +100,7 @@ impl Framing {
     }
 }
 
-fn encoding(byte: u8) -> Option<&'static [u8]> {
+pub(super) fn encoding(byte: u8) -> Option<&'static [u8]> {
     match byte {
         b'"' => Some(b"%22"),
         b'<' => Some(b"%3C"),

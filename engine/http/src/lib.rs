@@ -12,6 +12,7 @@
 // | `shard_service.rs` | serving on a shard's event loop |
 // | `time_budget.rs`, `pacer.rs` | yielding to its other tasks |
 // | `connection.rs` | serving a connection on one executor |
+// | `ordinary.rs` | parsing ordinary requests without hyper |
 // | `link_service.rs`, `detached.rs` | serving a request from a follower's link |
 // | `admission.rs` | authentication; the headers of all responses |
 // | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
@@ -71,6 +72,7 @@ mod merging;
 mod metrics;
 mod openapi;
 mod operations;
+mod ordinary;
 mod origins;
 mod pacer;
 mod parameters;
@@ -255,6 +257,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
     hrana::parse_anything(bytes);
+    ordinary::comparison::compare_with_hyper(bytes);
     drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));

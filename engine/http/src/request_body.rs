@@ -23,7 +23,7 @@ const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 /// The largest body that is kept in memory, after decompression.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// A body up to this size may stay in hyper's buffer. The memory budget would not count it.
-const UNCOPIED_BYTES_MAX: usize = 8 << 10;
+pub(super) const UNCOPIED_BYTES_MAX: usize = 8 << 10;
 /// Compressed bytes that are decoded at a time. They expand to about 1 MiB at most.
 const DECODE_BYTES: usize = 1 << 10;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";

@@ -164,7 +164,7 @@ fn a_scout_calls_no_function_of_the_application_and_ends_in_time() {
 
 #[test]
 fn a_scout_keeps_nothing_that_an_automatic_extension_has_added() {
-    let connection = rusqlite::Connection::open_in_memory().unwrap();
+    let mut connection = rusqlite::Connection::open_in_memory().unwrap();
     let flags = rusqlite::functions::FunctionFlags::SQLITE_UTF8;
     (connection.create_scalar_function("added", 0, flags, |_| Ok(1))).unwrap();
     connection.create_collation("added", str::cmp).unwrap();

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use ringlite::shard_of;
 use ringlite_tests::nodes::Nodes;
@@ -169,4 +170,30 @@ fn small_requests_never_wake_the_http_thread() {
     // It has a few timers of its own.
     let sleeps = sleeps_of_http_thread(nodes.process_of(0)) - before;
     assert!(sleeps < ROUNDS / 4, "{sleeps}");
+}
+
+#[test]
+fn requests_that_only_hyper_reads_can_follow_ordinary_ones() {
+    let (_directory, _nodes, address) = two_shards();
+    let insert = json!(["INSERT INTO t VALUES (1)"]);
+    let ordinary = post("/db/execute", &insert);
+    let chunk = format!("{:x}\r\n{insert}\r\n0\r\n\r\n", insert.to_string().len());
+    let chunked = format!("POST /db/execute HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}");
+    let mut ids = 1..;
+    // A request in two parts, with a pause in ms that the ordinary path does or does not wait for.
+    for (request, split, pause) in [
+        (&ordinary, 10, 5),
+        (&ordinary, 10, 300),
+        (&ordinary, ordinary.len() - 3, 5),
+        (&ordinary, ordinary.len() - 3, 300),
+        (&chunked, chunked.len() - 3, 5),
+    ] {
+        let mut connection = Connection::to(&address);
+        connection.send(&format!("{ordinary}{}", &request[..split]));
+        std::thread::sleep(Duration::from_millis(pause));
+        connection.send(&format!("{}{ordinary}", &request[split..]));
+        for id in ids.by_ref().take(3) {
+            assert_eq!(connection.receive()["results"][0]["last_insert_id"], id);
+        }
+    }
 }

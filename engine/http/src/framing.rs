@@ -1,7 +1,8 @@
 //! Percent-encodes characters that clients leave unescaped in a URL and that hyper would reject.
 //!
-//! That requires knowing where each request of a connection starts. This module parses none: hyper is
-//! never given bytes past a point where a request may end, and it reports the length of each body.
+//! That requires knowing where each request of a connection starts. This module parses none: hyper
+//! is never given bytes past a point where a request may end, and it reports the length of each
+//! body.
 
 /// The position in a connection's stream of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

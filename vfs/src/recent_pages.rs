@@ -48,12 +48,20 @@ impl Database {
             _ => None,
         };
         let mut recent = file.sums().recent_pages();
-        recent
-            .retain(|number| (1..=page_count).contains(number) && other_version(*number).is_some());
-        if recent.len() >= OTHER_VERSIONS_MIN {
+        recent.retain(|number| (1..=page_count).contains(number));
+        // An older copy has other versions of the pages up to some point of the list. An intact
+        // page before that point has returned to its earlier content, which is rare.
+        let mut stored = vec![0; self.page_size().as_usize()];
+        let (mut others, mut intact, mut is_suspect) = (Vec::new(), 0, false);
+        for number in recent {
+            intact += usize::from(file.read_page(PageNumber(number), &mut stored).is_ok());
+            others.extend(other_version(number).map(|_| number));
+            is_suspect |= others.len() >= intact + OTHER_VERSIONS_MIN;
+        }
+        if is_suspect {
             // Pages in the WAL may be torn in the file, which does no harm.
             let sample = (1..=page_count).step_by(page_count.div_ceil(SAMPLE_PAGES_MAX) as usize);
-            let mut numbers = BTreeSet::from_iter(sample.chain(recent));
+            let mut numbers = BTreeSet::from_iter(sample.chain(others));
             numbers.retain(|number| past.in_wal(*number..number + 1).is_empty());
             let mut errors = numbers.into_iter().filter_map(other_version);
             errors.nth(OTHER_VERSIONS_MIN - 1).map_or(Ok(()), Err)?;

@@ -122,6 +122,34 @@ fn a_voter_fetches_a_missing_older_or_foreign_file() {
     }
 }
 
+/// The pages that were changed last are bad everywhere, so all three files look like older copies.
+#[test]
+fn files_with_different_bad_pages_repair_each_other() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    (0..3).for_each(|number| _ = nodes.stop(number));
+    let [right, _] = read(&nodes, 0, "app");
+    for number in 0..3 {
+        let mut files = read(&nodes, number, "app");
+        // Each page is intact on only one node, and the root of the table on none.
+        let pages = files[0].chunks_mut(4096).enumerate().skip(1);
+        (pages.filter(|(index, _)| index % 3 != number || *index == 1))
+            .for_each(|(_, page)| page[3000] ^= 0x5a);
+        write(&nodes, number, &files);
+        nodes.restart(number);
+    }
+    (0..3).for_each(|number| wait_for_log(&nodes, number, "\"app\" is wrong", 1));
+    add_rows(&nodes, "other");
+    for number in 0..3 {
+        wait_until("the repair", || {
+            let [file, _] = read(&nodes, number, "app");
+            let pages = file.chunks(4096).zip(right.chunks(4096));
+            let bad = pages.filter(|(page, right)| page != right).count();
+            (bad == 1).then_some(()).ok_or(format!("{bad} bad pages"))
+        });
+    }
+}
+
 #[test]
 fn no_node_names_a_leader_while_no_running_voter_has_a_file() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -266,6 +266,26 @@ fn an_older_file_of_the_same_length_fails_its_check_but_corruption_does_not() {
 }
 
 #[test]
+fn two_bad_pages_do_not_look_older_if_a_page_that_changed_later_is_intact() {
+    let node = Node::new();
+    let database = checkpointed(&node, "a.db", PageSize::MIN);
+    let (sql, file) = (database.connect().unwrap(), path(&node, "a.db"));
+    let tables = "CREATE TABLE x (a); CREATE TABLE y (a); CREATE TABLE z (a);
+        INSERT INTO x VALUES (1); INSERT INTO y VALUES (1); INSERT INTO z VALUES (1)";
+    sql.execute_batch(tables).unwrap();
+    checkpoint_all(&database);
+    let passes = ["x", "y", "z"].map(|table| {
+        let root = "SELECT rootpage FROM sqlite_schema WHERE name = ?";
+        let root: u32 = sql.query_row(root, [table], |row| row.get(0)).unwrap();
+        for bit in [0, 1] {
+            flip(&file, u64::from(root - 1) * 512 + 200, bit);
+        }
+        database.checked_digest(&database.commit_point()).is_ok()
+    });
+    assert_eq!(passes, [true, true, false]);
+}
+
+#[test]
 fn truncated_or_swapped_files_are_corrupt() {
     let node = Node::new();
     let database = checkpointed(&node, "a.db", PageSize::DEFAULT);

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{BusyReason, DatabaseId, NodeAddress, Replica};
-use ringlite_sql::{PinnedPages, Sql};
-use ringlite_vfs::{PageNumber, PageSize};
+use ringlite_replica::{DatabaseId, NodeAddress};
+use ringlite_sql::Sql;
+use ringlite_vfs::{CommitPoint, Database, PageNumber};
 
 use super::replica_handle::ReplicaHandle;
 use ringlite_peers::Peers;
@@ -129,12 +129,13 @@ async fn read_pages(
     sql: &RefCell<Sql>,
 ) -> Result<Frame> {
     await_applied(replica, request.index_min).await?;
-    let pinned = replica.with(|replica| pin_pages(request.database, replica, &sql.borrow()));
-    let (pages, page_size) = pinned.map_err(Error::other)?;
+    let id = request.database;
+    let (database, at, applied) = state_to_supply(id, replica, sql).await?;
+    let pinned = sql.borrow().pin_pages(id, &at, applied);
+    let (pages, page_size) = (pinned.map_err(Error::other)?, database.page_size());
     if request.numbers.len() * page_size.as_usize() > REQUEST_BYTES_MAX {
         return Err(aborted("too many pages requested".into()));
     }
-    let applied = pages.applied();
     let read = executor::unblock(move || pages.read(&request.numbers));
     Ok(Frame::Pages {
         applied,
@@ -149,34 +150,37 @@ async fn read_checksums(
     replica: &ReplicaHandle,
     sql: &RefCell<Sql>,
 ) -> Result<Frame> {
-    let (status, applied) = replica.with(|it| (it.database_of(id), it.serves_at().0));
-    let status = status.ok_or_else(|| aborted("this node has no right copy either".into()))?;
-    let database = sql.borrow().database(id).cloned().map_err(Error::other)?;
-    let past = database.past_state(&status.commit_point);
-    let past = past.map_err(Error::other)?;
+    let (database, at, applied) = state_to_supply(id, replica, sql).await?;
+    let past = database.past_state(&at).map_err(Error::other)?;
     let numbers = first..first.saturating_add(CHECKSUMS_MAX);
     let checksums = executor::unblock(move || database.checksums_at(&past, numbers));
     Ok(Frame::Checksums {
         applied,
-        page_count: status.commit_point.page_count(),
+        page_count: at.page_count(),
         checksums: checksums.await.map_err(Error::other)?,
     })
 }
 
-/// Pins the pages of a database at the applied index, so that any thread can read them.
-///
-/// # Errors
-/// This node does not have the database, or not all of it yet.
-fn pin_pages(
+/// A database with its state at the applied index, if its checksums match the log. The file itself
+/// may be wrong, since a page that fails its checksum is not sent. So members whose files have
+/// different bad pages can repair each other.
+async fn state_to_supply(
     id: DatabaseId,
-    replica: &Replica,
-    sql: &Sql,
-) -> ringlite_replica::Result<(PinnedPages, PageSize)> {
-    let incomplete = || ringlite_replica::Error::busy(BusyReason::DatabaseIncomplete);
-    let status = replica.database_of(id).ok_or_else(incomplete)?;
-    let page_size = sql.database(id)?.page_size();
-    let pages = sql.pin_pages(id, &status.commit_point, replica.serves_at().0)?;
-    Ok((pages, page_size))
+    replica: &ReplicaHandle,
+    sql: &RefCell<Sql>,
+) -> Result<(Database, CommitPoint, LogIndex)> {
+    let refused = || aborted("this node has no right copy either".into());
+    let database = sql.borrow().database(id).cloned().map_err(|_| refused())?;
+    let (status, applied) = replica.with(|it| (it.database_of(id), it.serves_at().0));
+    if let Some(status) = status {
+        return Ok((database, status.commit_point, applied));
+    }
+    let wrong = replica.with(|it| it.wrong_file(id)?.commit_point.zip(it.logged_digest(id)));
+    let (at, logged) = wrong.ok_or_else(refused)?;
+    let file = database.clone();
+    let digest = executor::unblock(move || file.content_digest(&at)).await;
+    let is_right = digest.is_ok_and(|digest| digest == logged);
+    (is_right.then_some((database, at, applied))).ok_or_else(refused)
 }
 
 /// Responds to a node that requests pages.

@@ -126,6 +126,10 @@ impl Repairs {
     async fn repair(self: Rc<Self>, id: DatabaseId) {
         loop {
             executor::sleep(self.backoff.next_pause(id)).await;
+            // A wrong file has its own repair.
+            while self.replica.with(|it| it.wrong_file(id)).is_some() && !self.halt.is_raised() {
+                executor::sleep(PAUSE_MIN).await;
+            }
             if self.halt.is_raised() || !self.replica.with(|replica| replica.has_database(id)) {
                 break;
             }

@@ -204,10 +204,10 @@ fn refusal(file: &WrongFile) -> String {
             };
             format!(
                 "the files of database {name:?} do not match this node's log, so they are \
-                 truncated, an older copy, or another database's: put the right {name} and \
-                 {name}.sum back. {remedy}. Otherwise move {name} out of the directory, drop the \
-                 database with `ringlite recover`, and load that file or a backup with `ringlite \
-                 restore`"
+                 truncated, an older copy, another database's, or corrupt where they were last \
+                 written: put the right {name} and {name}.sum back. {remedy}. Otherwise move \
+                 {name} out of the directory, drop the database with `ringlite recover`, and load \
+                 that file or a backup with `ringlite restore`"
             )
         }
     }

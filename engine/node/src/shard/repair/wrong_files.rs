@@ -1,13 +1,13 @@
 //! Repairs a file that is missing or differs from the log, in place.
 //!
-//! It compares the file's pages with the checksums of a member whose copy is right, and replaces
+//! It compares the file's pages with the checksums of a member where those are right, and replaces
 //! those that differ. The replica then checks the file against the log again. So a crash, or any
 //! mistake here, only leaves a file that is still known to be wrong.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
+use ringlite_replica::{DatabaseId, Error, Input, NodeAddress, Replica, Result};
 use ringlite_runtime::executor;
 use ringlite_sql::users::USERS_DATABASE;
 use ringlite_vfs::Database;
@@ -44,7 +44,7 @@ impl Repairs {
             for (id, database) in ids.iter().zip(opened) {
                 let repaired = async { self.repair_wrong_file(*id, database?).await };
                 match repaired.await {
-                    Ok(()) => self.replica.push(Input::Repaired { database: *id }),
+                    Ok(()) => {}
                     Err(error) if pause < PAUSE_MAX => debug!("cannot repair a file yet: {error}"),
                     Err(error) => warn!("cannot repair a database file yet, retrying: {error}"),
                 }
@@ -69,8 +69,10 @@ impl Repairs {
         Ok(database)
     }
 
+    /// Replaces as many pages as possible, and has the file checked again. With a few pages left it
+    /// may pass, as a file with corrupt pages.
     async fn repair_wrong_file(&self, id: DatabaseId, database: Database) -> Result<()> {
-        let (mut next, mut replaced) = (Some(1), 0);
+        let (mut next, mut replaced, mut failure) = (Some(1), 0, None);
         while let Some(first) = next {
             let (source, right) = self.right_checksums(id, first).await?;
             let caught_up = await_applied(&self.replica, right.applied).await;
@@ -89,14 +91,22 @@ impl Repairs {
             let check = executor::unblock(check).await;
             let check = check.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
-            let pages = self.replace_pages(id, check, vec![source]).await?;
-            replaced += pages;
+            let mut sources = self.others_with_databases();
+            sources.sort_by_key(|other| other.id != source.id);
+            let pages = check.damaged().len();
+            match self.replace_pages(id, check, sources).await {
+                Ok(written) => replaced += written,
+                Err(Error::Stopped) => return Err(Error::Stopped),
+                Err(error) => failure = Some(error),
+            }
             let seconds = (pages * page_bytes) as f64 / self.bytes_per_second as f64;
             executor::sleep(Duration::from_secs_f64(seconds).saturating_sub(begun.elapsed())).await;
         }
         let sync = self.sql.borrow().file_syncer(&[id]);
         let synced = executor::unblock_write(sync).await;
         synced.map_err(|error| self.write_failed(&error))?;
+        self.replica.push(Input::Repaired { database: id });
+        failure.map_or(Ok(()), Err)?;
         let name = database.name();
         info!("repaired database {name} from other nodes; wrong pages replaced: {replaced}");
         Ok(())

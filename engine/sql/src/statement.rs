@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use calls::OpenCall;
-use inspection::Inspection;
+use inspection::{Inspection, RECOMPILATIONS_MAX};
 pub(super) use internal::{InternalStatements, literal};
 use ringlite_replica::{Error, rows::Column};
 use ringlite_runtime::statements::Meter;
@@ -579,10 +579,10 @@ fn compile(
     })?;
     let mut raw = std::ptr::null_mut();
     let mut tail: *const c_char = std::ptr::null();
-    let mut attempt = || {
+    let mut prepare = || {
         // SAFETY: the connection is open while `connection` lives. The text is valid for `length`
         // bytes, and SQLite writes both out-pointers before it returns. `raw` is null or the
-        // statement of the first attempt, to which nothing else refers.
+        // statement of an earlier attempt, to which nothing else refers.
         authorizer::observe(connection, call, || unsafe {
             ffi::sqlite3_finalize(raw);
             ffi::sqlite3_prepare_v3(
@@ -594,6 +594,12 @@ fn compile(
                 &raw mut tail,
             )
         })
+    };
+    // A virtual table fails to connect if another session has changed the schema since the
+    // compilation began. SQLite itself retries that only once.
+    let mut attempt = || {
+        let mut attempts = std::iter::repeat_with(&mut prepare).take(RECOMPILATIONS_MAX);
+        (attempts.find(|(code, _)| *code != ffi::SQLITE_SCHEMA)).unwrap_or_else(&mut prepare)
     };
     let (mut code, mut observed) = attempt();
     // The cached schema may be outdated. The text may be valid for the current one, and a PRAGMA

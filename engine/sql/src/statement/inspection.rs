@@ -16,7 +16,7 @@ use crate::schemas::schemas;
 use crate::users::Permissions;
 
 /// How often a statement is recompiled for one step. SQLite has the same limit.
-const RECOMPILATIONS_MAX: usize = 50;
+pub(super) const RECOMPILATIONS_MAX: usize = 50;
 
 /// The result of inspecting a program. Its needs have been added to those of its statement.
 #[derive(Clone, Copy)]
@@ -30,14 +30,18 @@ impl Statement {
         // SAFETY: the statement is live.
         let starts = call != Call::Internal && unsafe { ffi::sqlite3_stmt_busy(self.raw) } == 0;
         for _ in 0..RECOMPILATIONS_MAX {
-            if starts {
-                self.inspect(call)?;
-            }
-            if let Some(inspection) = self.inspection {
-                authorizer::guard(&self.connection, self.raw, inspection.uses_virtual_table);
-            }
-            match self.step_as(call) {
+            let inspected = if starts { self.inspect(call) } else { Ok(()) };
+            let stepped = inspected.and_then(|()| {
+                if let Some(inspection) = self.inspection {
+                    authorizer::guard(&self.connection, self.raw, inspection.uses_virtual_table);
+                }
+                self.step_as(call)
+            });
+            match stepped {
                 Err((_, Some(Denial::Recompilation))) => {}
+                // As in `compile`. The schema cannot change while a write runs.
+                Err((Error::Sqlite { code, .. }, None))
+                    if code == ffi::SQLITE_SCHEMA && starts && self.is_readonly() => {}
                 stepped => return stepped,
             }
         }

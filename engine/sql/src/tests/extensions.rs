@@ -6,7 +6,8 @@ use ringlite_vfs::Extension;
 
 use super::*;
 
-/// `run_sql(SQL)` executes its argument on the calling connection.
+/// `run_sql(SQL)` executes its argument on the calling connection. The empty table `racing`
+/// connects only at every tenth attempt, as if other sessions kept changing the schema.
 const SOURCE: &str = r#"
 #include "sqlite3ext.h"
 SQLITE_EXTENSION_INIT1
@@ -15,8 +16,20 @@ static void run_sql(sqlite3_context *context, int count, sqlite3_value **values)
     int code = sqlite3_exec(sqlite3_context_db_handle(context), sql, 0, 0, 0);
     if (code) sqlite3_result_error_code(context, code);
 }
+static int connect(sqlite3 *db, void *data, int count, const char *const *arguments,
+                   sqlite3_vtab **table, char **message) {
+    static _Thread_local int attempts;
+    if (++attempts % 10) return SQLITE_SCHEMA;
+    *table = sqlite3_malloc(sizeof **table);
+    return sqlite3_declare_vtab(db, "CREATE TABLE x (a)");
+}
+static int disconnect(sqlite3_vtab *table) { sqlite3_free(table); return SQLITE_OK; }
+static int best_index(sqlite3_vtab *table, sqlite3_index_info *index) { return SQLITE_OK; }
+static sqlite3_module racing = {
+    .xConnect = connect, .xDisconnect = disconnect, .xBestIndex = best_index};
 int sqlite3_nested_init(sqlite3 *db, char **message, const sqlite3_api_routines *api) {
     SQLITE_EXTENSION_INIT2(api)
+    sqlite3_create_module(db, "racing", &racing, 0);
     return sqlite3_create_function(db, "run_sql", 1, SQLITE_UTF8, 0, run_sql, 0, 0);
 }
 "#;
@@ -108,4 +121,15 @@ fn a_run_that_is_stopped_before_a_worker_takes_it_fails() {
     let paused = start(&mut sql, "SELECT count(*) FROM t");
     let outcome = sql.take_back(run_to_end(paused)).unwrap().outcome;
     assert!(matches!(outcome, Outcome::Reply(_)), "{outcome:?}");
+}
+
+#[test]
+fn a_compilation_is_repeated_while_a_virtual_table_finds_the_schema_changed() {
+    let (_directory, mut sql) = with_extension();
+    let prepare = Work::Prepare {
+        sql: "SELECT a FROM racing".into(),
+        allow_tail: false,
+    };
+    let prepared = run_as(&mut sql, SESSION, prepare);
+    assert!(matches!(prepared, Outcome::Reply(_)), "{prepared:?}");
 }

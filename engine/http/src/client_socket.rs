@@ -242,13 +242,19 @@ impl ClientSocket {
         }
     }
 
-    /// Closes the connection. If the client is still sending a request that was rejected, the rest
-    /// is discarded first: closing with unread input is a reset, which may destroy the response.
-    pub(super) async fn close(self) {
+    /// Closes the connection, after discarding what the client still sends: closing with unread
+    /// input is a reset, which may destroy the response. Once the node `stops`, it waits only for a
+    /// client that is known to be sending.
+    pub(super) async fn close(self, stops: impl Future<Output = ()>) {
         let state = self.0.into_inner();
+        if !state.is_shut_down {
+            return;
+        }
         let is_idle = state.framing == Framing::Idle && state.unread.is_empty();
-        if !is_idle && state.is_shut_down {
-            discard_input(state.io.into_stream(), DISCARD_TIME_MAX).await;
+        let discards = discard_input(state.io.into_stream(), DISCARD_TIME_MAX);
+        match is_idle {
+            true => futures_lite::future::or(discards, stops).await,
+            false => discards.await,
         }
     }
 }

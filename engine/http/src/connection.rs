@@ -88,7 +88,7 @@ async fn serve(http: &Rc<Http>, socket: ClientSocket, mut client: Client, open: 
         Ok(None) => {}
         Err(error) => debug!("HTTP connection closed: {error}"),
     }
-    socket.close().await;
+    socket.close(http.shutdown.stops(&open, || false)).await;
 }
 
 struct Connection<'a> {

@@ -50,7 +50,11 @@ impl Connection {
 
     /// The body of the next response, which must have status 200.
     fn receive(&mut self) -> Value {
-        assert_eq!(self.line(), "http/1.1 200 ok");
+        serde_json::from_slice(&self.receive_with_status("200 ok")).unwrap()
+    }
+
+    fn receive_with_status(&mut self, status: &str) -> Vec<u8> {
+        assert_eq!(self.line(), format!("http/1.1 {status}"));
         let headers = std::iter::repeat_with(|| self.line()).take_while(|line| !line.is_empty());
         let lengths =
             headers.filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
@@ -59,7 +63,7 @@ impl Connection {
             let bytes = length.unwrap_or_else(|| u64::from_str_radix(&self.line(), 16).unwrap());
             self.0.by_ref().take(bytes).read_to_end(&mut body).unwrap();
             if length.is_some() || self.line().is_empty() && bytes == 0 {
-                return serde_json::from_slice(&body).unwrap();
+                return body;
             }
         }
     }
@@ -196,4 +200,33 @@ fn requests_that_only_hyper_reads_can_follow_ordinary_ones() {
             assert_eq!(connection.receive()["results"][0]["last_insert_id"], id);
         }
     }
+}
+
+#[test]
+fn bytes_after_the_last_request_do_not_destroy_its_response() {
+    let (_directory, _nodes, address) = two_shards();
+    let query = post("/db/query", &json!(["SELECT printf('%.1000000c', 'x')"]));
+    let mut connection = Connection::to(&address);
+    connection.send(&query.replacen("\r\n", "\r\nConnection: close\r\n", 1));
+    // Meanwhile the node passes the response to the kernel, and ends the connection.
+    for _ in 0..4 {
+        std::thread::sleep(Duration::from_millis(100));
+        connection.send("\r\n");
+    }
+    let text = &connection.receive()["results"][0]["values"][0][0];
+    assert_eq!(text.as_str().unwrap().len(), 1_000_000);
+}
+
+/// Only the ordinary path has read the body by then. hyper has not, and closes the connection.
+#[test]
+fn a_rejected_ordinary_request_keeps_its_connection() {
+    let (_directory, _nodes, address) = two_shards();
+    let insert = post("/db/execute", &json!(["INSERT INTO t VALUES (1)"]));
+    let rejected = insert.replacen("\r\n", "\r\nIdempotency-Key:\r\n", 1);
+    let mut connection = Connection::to(&address);
+    connection.send(&format!("{insert}{rejected}{insert}"));
+    assert_eq!(connection.receive()["results"][0]["last_insert_id"], 1);
+    let reason = connection.receive_with_status("400 bad request");
+    assert!(reason.starts_with(b"Idempotency-Key is empty"));
+    assert_eq!(connection.receive()["results"][0]["last_insert_id"], 2);
 }

@@ -3,10 +3,12 @@
 use std::cell::{Ref, RefCell};
 use std::future::poll_fn;
 use std::io::{Error, ErrorKind, Result};
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use futures_lite::FutureExt as _;
 use futures_lite::future::poll_once;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use ringlite_node::server::http::discard_input;
@@ -30,6 +32,8 @@ const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
 const IDLE_BUFFER_BYTES: usize = 2 << 10;
 /// How long a rejected client may continue to send before the connection is reset.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
+/// How often a closing connection checks whether its last response has arrived.
+const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A client's connection. hyper reads and writes it through a shared reference.
 pub(super) struct ClientSocket(RefCell<State>);
@@ -242,18 +246,24 @@ impl ClientSocket {
         }
     }
 
-    /// Closes the connection, after discarding what the client still sends: closing with unread
-    /// input is a reset, which may destroy the response. Once the node `stops`, it waits only for a
-    /// client that is known to be sending.
+    /// Closes the connection. Input that arrives afterwards causes a reset, which may destroy the
+    /// response. So this discards the rest of a rejected request, and otherwise any input until the
+    /// client has acknowledged the response, or the node `stops`.
     pub(super) async fn close(self, stops: impl Future<Output = ()>) {
         let state = self.0.into_inner();
         if !state.is_shut_down {
             return;
         }
         let is_idle = state.framing == Framing::Idle && state.unread.is_empty();
-        let discards = discard_input(state.io.into_stream(), DISCARD_TIME_MAX);
+        let stream = state.io.into_stream().into_inner();
+        let discards = discard_input(&stream, DISCARD_TIME_MAX);
+        let is_delivered = async {
+            while executor::unacknowledged_bytes(stream.as_fd()).is_ok_and(|bytes| bytes > 1) {
+                executor::sleep(DELIVERY_CHECK_INTERVAL).await;
+            }
+        };
         match is_idle {
-            true => futures_lite::future::or(discards, stops).await,
+            true => discards.or(is_delivered).or(stops).await,
             false => discards.await,
         }
     }

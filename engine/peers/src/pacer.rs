@@ -5,6 +5,8 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::time::{Duration, Instant};
 
+use ringlite_runtime::executor::unacknowledged_bytes;
+
 const LIMIT_BYTES_MIN: usize = 4 << 10;
 const LIMIT_BYTES_INITIAL: usize = 32 << 10;
 const LIMIT_BYTES_MAX: usize = 4 << 20;
@@ -45,15 +47,10 @@ impl SocketState {
         {
             return Err(io::Error::last_os_error());
         }
-        // The byte counters of `info` cannot provide this: they include packets dropped locally.
-        let mut unacknowledged: libc::c_int = 0;
-        // SAFETY: this request writes one `int`.
-        if unsafe { libc::ioctl(file, libc::TIOCOUTQ, &raw mut unacknowledged) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
         Ok(Self {
             unsent_bytes: info.tcpi_notsent_bytes as usize,
-            unacknowledged_bytes: unacknowledged as usize,
+            // The counters of `info` cannot provide this: they include locally dropped packets.
+            unacknowledged_bytes: unacknowledged_bytes(socket)?,
             acknowledged_bytes: info.tcpi_bytes_acked,
             round_trip_min: Duration::from_micros(info.tcpi_min_rtt.into()),
             bytes_per_second: info.tcpi_delivery_rate,

@@ -44,7 +44,7 @@ pub use signal::Signal;
 use slab::Slab;
 use stalls::StallTracker;
 pub use stalls::TaskStall;
-pub use tcp::{TcpListener, TcpStream};
+pub use tcp::{TcpListener, TcpStream, unacknowledged_bytes};
 use timer::Timers;
 pub use timer::{Sleep, sleep, with_timeout};
 pub use unix::ignore_unless_tcp;

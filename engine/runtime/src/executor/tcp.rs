@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::ops::Deref;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -23,6 +23,16 @@ use super::{consume_budget, current, current_if_any};
 /// The most bytes that one operation sends. If a send has to wait for buffer space more than a
 /// hundred times, the kernel moves it to a worker thread, which it then blocks.
 const CHUNK_BYTES_MAX: usize = 1 << 20;
+
+/// How much of what was written to a socket its peer has not acknowledged. A FIN counts as a byte.
+pub fn unacknowledged_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: this request writes one `int`.
+    match unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) } {
+        ..0 => Err(io::Error::last_os_error()),
+        _ => Ok(bytes as usize),
+    }
+}
 
 /// A readiness watch. Dropping it cancels the watch.
 #[derive(Default)]

@@ -33,7 +33,7 @@ pub(super) struct RestoreFile {
     path: PathBuf,
     /// `None` once all chunks have arrived.
     chunks: Option<SyncSender<Bytes>>,
-    writer: Option<JoinHandle<io::Result<PageSumsBuilder>>>,
+    writer: Option<JoinHandle<io::Result<Option<PageSumsBuilder>>>>,
     /// The number of chunks that wait to be written.
     queued: Arc<AtomicUsize>,
 }
@@ -105,6 +105,8 @@ impl RestoreFile {
             let written = writer
                 .join()
                 .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
+            let written = written
+                .and_then(|sums| sums.ok_or_else(|| io::Error::other("no data was received")));
             let sums = written.map_err(io_error("write", &self.path))?;
             let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id.0.0));
             marked.map_err(io_error("mark", &self.path))?;
@@ -121,11 +123,12 @@ impl Drop for RestoreFile {
     }
 }
 
+/// Returns no checksums if the restore was aborted before its first chunk.
 fn write_all(
     mut file: &File,
     chunks: &Receiver<Bytes>,
     queued: &AtomicUsize,
-) -> io::Result<PageSumsBuilder> {
+) -> io::Result<Option<PageSumsBuilder>> {
     let mut unsynced_bytes = 0;
     let mut missing_bytes = 0;
     let mut sums = None;
@@ -145,7 +148,7 @@ fn write_all(
         }
         queued.fetch_sub(1, Ordering::Relaxed);
     }
-    sums.ok_or_else(|| io::Error::other("no data was received"))
+    Ok(sums)
 }
 
 /// Removes the files of restores that a restart has interrupted.

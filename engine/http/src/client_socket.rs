@@ -248,7 +248,7 @@ impl ClientSocket {
 
     /// Closes the connection. Input that arrives afterwards causes a reset, which may destroy the
     /// response. So this discards the rest of a rejected request, and otherwise any input until the
-    /// client has acknowledged the response, or the node `stops`.
+    /// client has acknowledged the response or pauses, or the node `stops`.
     pub(super) async fn close(self, stops: impl Future<Output = ()>) {
         let state = self.0.into_inner();
         if !state.is_shut_down {

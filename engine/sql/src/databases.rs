@@ -495,15 +495,7 @@ impl Sql {
         at: &CommitPoint,
         applied: LogIndex,
     ) -> Result<PinnedPages, Error> {
-        let database = self.database(id)?.clone();
-        let past = database
-            .past_state(at)
-            .map_err(|error| cannot_read(&error))?;
-        Ok(PinnedPages {
-            database,
-            past,
-            applied,
-        })
+        PinnedPages::new(self.database(id)?.clone(), at, applied)
     }
 }
 
@@ -564,6 +556,18 @@ pub struct PinnedPages {
 }
 
 impl PinnedPages {
+    /// Pins the pages of a database as of `at`, which is its state at the index `applied`.
+    pub fn new(database: Database, at: &CommitPoint, applied: LogIndex) -> Result<Self, Error> {
+        let past = database
+            .past_state(at)
+            .map_err(|error| cannot_read(&error))?;
+        Ok(Self {
+            database,
+            past,
+            applied,
+        })
+    }
+
     /// The applied index that the pages correspond to.
     pub fn applied(&self) -> LogIndex {
         self.applied

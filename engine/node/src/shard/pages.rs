@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, NodeAddress};
-use ringlite_sql::Sql;
+use ringlite_sql::{PinnedPages, Sql};
 use ringlite_vfs::{CommitPoint, Database, PageNumber};
 
 use super::replica_handle::ReplicaHandle;
@@ -129,10 +129,9 @@ async fn read_pages(
     sql: &RefCell<Sql>,
 ) -> Result<Frame> {
     await_applied(replica, request.index_min).await?;
-    let id = request.database;
-    let (database, at, applied) = state_to_supply(id, replica, sql).await?;
-    let pinned = sql.borrow().pin_pages(id, &at, applied);
-    let (pages, page_size) = (pinned.map_err(Error::other)?, database.page_size());
+    let (database, at, applied) = state_to_supply(request.database, replica, sql).await?;
+    let page_size = database.page_size();
+    let pages = PinnedPages::new(database, &at, applied).map_err(Error::other)?;
     if request.numbers.len() * page_size.as_usize() > REQUEST_BYTES_MAX {
         return Err(aborted("too many pages requested".into()));
     }

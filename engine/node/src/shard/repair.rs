@@ -184,7 +184,9 @@ impl Repairs {
             let check = executor::unblock(move || pin.check_file(numbers, corrupt_max));
             let check = check.await.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
-            repaired += self.replace_pages(id, check, others).await?;
+            let (written, missing) = self.replace_pages(id, check, others).await?;
+            none_missing(missing)?;
+            repaired += written;
         }
         let database = self.sql.borrow().database(id).cloned()?;
         database.forget_damage();
@@ -192,13 +194,13 @@ impl Repairs {
     }
 
     /// Replaces the pages that a check has found with those of the `sources`. Returns how many it
-    /// has written.
+    /// has written, and the first that no source has provided.
     async fn replace_pages(
         &self,
         id: DatabaseId,
         mut check: FileCheck,
         sources: Vec<NodeAddress>,
-    ) -> Result<usize> {
+    ) -> Result<(usize, Option<PageNumber>)> {
         let (mut missing, mut repaired) = (check.damaged().to_vec(), 0);
         for other in sources {
             if missing.is_empty() {
@@ -233,10 +235,11 @@ impl Repairs {
             check = back;
             repaired += count.map_err(|error| self.write_failed(&error))?;
         }
-        match missing.first() {
-            Some(page) => Err(failed(&format!("no other node has provided page {page}"))),
-            None => Ok(repaired),
+        if !missing.is_empty() {
+            // A wrong file may pass its check with them, and is then repaired as a corrupt one.
+            check.report();
         }
+        Ok((repaired, missing.first().copied()))
     }
 
     /// As in a checkpoint, the state of the file is unknown after a failed write, unless only space
@@ -263,6 +266,13 @@ impl Repairs {
             .collect();
         others.sort_by_key(|other| Some(other.id) != leader);
         others
+    }
+}
+
+fn none_missing(missing: Option<PageNumber>) -> Result<()> {
+    match missing {
+        Some(page) => Err(failed(&format!("no other node has provided page {page}"))),
+        None => Ok(()),
     }
 }
 

@@ -2,17 +2,18 @@
 //!
 //! It compares the file's pages with the checksums of a member where those are right, and replaces
 //! those that differ. The replica then checks the file against the log again. So a crash, or any
-//! mistake here, only leaves a file that is still known to be wrong.
+//! mistake here, only leaves a file that is still known to be wrong, or pages that fail their
+//! checksums.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Error, Input, NodeAddress, Replica, Result};
+use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
 use ringlite_runtime::executor;
 use ringlite_sql::users::USERS_DATABASE;
 use ringlite_vfs::Database;
 
-use super::{Repairs, failed, incomplete};
+use super::{Repairs, failed, incomplete, none_missing};
 use crate::shard::pages::{FetchedChecksums, REQUEST_BYTES_MAX, await_applied, fetch_checksums};
 
 /// The pause after a round over all wrong files. It doubles while no other member can supply them.
@@ -69,10 +70,10 @@ impl Repairs {
         Ok(database)
     }
 
-    /// Replaces as many pages as possible, and has the file checked again. With a few pages left it
-    /// may pass, as a file with corrupt pages.
+    /// Replaces as many pages as possible, and has the file checked again. If only pages that fail
+    /// their checksums are left, it may pass as a file with corrupt pages.
     async fn repair_wrong_file(&self, id: DatabaseId, database: Database) -> Result<()> {
-        let (mut next, mut replaced, mut failure) = (Some(1), 0, None);
+        let (mut next, mut replaced, mut missing) = (Some(1), 0, None);
         while let Some(first) = next {
             let (source, right) = self.right_checksums(id, first).await?;
             let caught_up = await_applied(&self.replica, right.applied).await;
@@ -87,18 +88,17 @@ impl Repairs {
             let pin = database.pin(&at).map_err(|it| failed(&it.to_string()))?;
             let page_bytes = database.page_size().as_usize();
             let pages_max = REQUEST_BYTES_MAX / page_bytes;
+            let compared = right.checksums.len();
             let check = move || pin.compare_file(first, &right.checksums, pages_max);
             let check = executor::unblock(check).await;
             let check = check.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
             let mut sources = self.others_with_databases();
             sources.sort_by_key(|other| other.id != source.id);
-            let pages = check.damaged().len();
-            match self.replace_pages(id, check, sources).await {
-                Ok(written) => replaced += written,
-                Err(Error::Stopped) => return Err(Error::Stopped),
-                Err(error) => failure = Some(error),
-            }
+            let (written, lacking) = self.replace_pages(id, check, sources).await?;
+            (replaced, missing) = (replaced + written, missing.or(lacking));
+            // This round will be repeated, so its reads count towards the rate limit too.
+            let pages = missing.map_or(written, |_| compared);
             let seconds = (pages * page_bytes) as f64 / self.bytes_per_second as f64;
             executor::sleep(Duration::from_secs_f64(seconds).saturating_sub(begun.elapsed())).await;
         }
@@ -106,7 +106,7 @@ impl Repairs {
         let synced = executor::unblock_write(sync).await;
         synced.map_err(|error| self.write_failed(&error))?;
         self.replica.push(Input::Repaired { database: id });
-        failure.map_or(Ok(()), Err)?;
+        none_missing(missing)?;
         let name = database.name();
         info!("repaired database {name} from other nodes; wrong pages replaced: {replaced}");
         Ok(())

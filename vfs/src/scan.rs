@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use rustix::fs::Advice;
 
@@ -22,6 +23,11 @@ const SLICE_BYTES: u32 = 128 << 10;
 const ALIGNMENT: usize = 4096;
 
 impl Database {
+    /// Whether both are handles from the same opening of a file.
+    pub fn is_same(&self, other: &Database) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
     /// The pages of each slice of the file, in order.
     pub fn scan_slices(&self) -> impl Iterator<Item = Range<u32>> + use<> {
         let page_bytes = self.page_size().bytes();

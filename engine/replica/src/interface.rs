@@ -174,6 +174,11 @@ pub enum Input {
         /// The database.
         database: DatabaseId,
     },
+    /// One of the [`files_to_scan`](crate::Replica::files_to_scan) is intact.
+    FileScanned {
+        /// The database.
+        database: DatabaseId,
+    },
     /// This node's disk has failed a [`DatabaseEffect::WriteRestore`].
     RestoreFailed {
         /// The restore.

@@ -75,7 +75,7 @@ pub use members::{
     is_duplicate, is_young, succession,
 };
 pub use positions::Positions;
-pub use replica::Replica;
+pub use replica::{RepairSource, Replica};
 pub use ringlite_entries::{DatabaseId, USERS_DATABASE, payload, varint};
 pub use ringlite_formation::{comparison, discovery};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};

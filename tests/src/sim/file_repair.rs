@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Input};
+use ringlite_replica::{DatabaseId, Input, RepairSource};
 use ringlite_vfs::{FileCheck, PageNumber};
 
 use super::cluster::Cluster;
@@ -57,7 +57,23 @@ impl Cluster {
                 None => self.begin_repair(at),
             };
             self.nodes[at].running().repair = repair;
+            self.scan_file(at);
         }
+    }
+
+    /// Reads a file that waits for its first digest, after a random delay.
+    fn scan_file(&mut self, at: usize) -> Option<()> {
+        let process = self.nodes[at].process.as_ref()?;
+        let waiting = process.replica().files_to_scan();
+        let is_due = !waiting.is_empty() && self.random.per_mille(100);
+        let database = is_due.then(|| self.random.one_of(&waiting))?;
+        let check = check(process, database, 1)?;
+        check.report();
+        if check.damaged().is_empty() {
+            let process = self.nodes[at].running();
+            process.answer(Input::FileScanned { database });
+        }
+        Some(())
     }
 
     fn begin_repair(&mut self, at: usize) -> Option<FileRepair> {
@@ -129,8 +145,15 @@ fn check(process: &Process, id: DatabaseId, first: u32) -> Option<FileCheck> {
     pin.check_file(first..u32::MAX, PAGES_MAX).ok()
 }
 
+fn state_to_supply(process: &Process, id: DatabaseId) -> Option<RepairSource> {
+    let source = process.replica().repair_source(id)?;
+    let database = process.databases.sql.database(id).ok()?;
+    let has = |required| database.content_digest(&source.at).ok() == Some(required);
+    source.required_digest.is_none_or(has).then_some(source)
+}
+
 fn read_checksums(source: &Process, id: DatabaseId, first: u32) -> Option<Step> {
-    let at = source.replica().database_of(id)?.commit_point;
+    let at = state_to_supply(source, id)?.at;
     let database = source.databases.sql.database(id).ok()?;
     let past = database.past_state(&at).ok()?;
     let checksums = database.checksums_at(&past, first..first + CHECKSUMS_MAX);
@@ -170,9 +193,8 @@ fn compare(
 }
 
 fn read_pages(source: &Process, id: DatabaseId, check: FileCheck) -> Option<Step> {
-    let replica = source.replica();
-    let at = replica.database_of(id)?.commit_point;
-    let pinned = (source.databases.sql).pin_pages(id, &at, replica.serves_at().0);
+    let RepairSource { at, applied, .. } = state_to_supply(source, id)?;
+    let pinned = source.databases.sql.pin_pages(id, &at, applied);
     let pages = pinned.ok()?.read(check.damaged()).ok()?;
     (pages.len() == check.damaged().len()).then_some(Step::Write(check, pages))
 }

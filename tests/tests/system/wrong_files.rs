@@ -369,6 +369,33 @@ fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
     assert_rows(&nodes, 100);
 }
 
+/// A digest with that checksum would make the only intact copy a wrong one.
+#[test]
+fn a_corrupt_checksum_of_a_majority_does_not_enter_the_first_digest() {
+    for (roles, intact) in [([1, 1, 0], 1), ([3, 0, 0], 2)] {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mut nodes = cluster(directory.path(), roles, &["--format-level-max", "9"]);
+        let older = stop_with_older_copy(&mut nodes, intact);
+        (0..intact).for_each(|number| _ = nodes.stop(number));
+        let mut files = read(&nodes, 0, "app");
+        files[1][40] ^= 1;
+        (0..intact).for_each(|number| write(&nodes, number, &files));
+        nodes.set_arguments(&[]);
+        (0..=intact).for_each(|number| nodes.restart(number));
+        for number in 0..intact {
+            wait_for_log(&nodes, number, "pages replaced: 1", 1);
+        }
+        assert_rows(&nodes, 200);
+
+        // Only a digest reveals an older file.
+        nodes.stop(intact);
+        write(&nodes, intact, &older);
+        nodes.restart(intact);
+        wait_for_log(&nodes, intact, "wrong pages replaced", 1);
+        nodes.assert_identical("app");
+    }
+}
+
 #[test]
 fn copies_that_differ_without_a_majority_are_kept_until_one_is_restored() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -160,9 +160,7 @@ async fn read_checksums(
     })
 }
 
-/// A database with its state at the applied index, if its checksums match the log. The file itself
-/// may be wrong, since a page that fails its checksum is not sent. So members whose files have
-/// different bad pages can repair each other.
+/// A database with its state at the applied index, if its checksums match the log.
 async fn state_to_supply(
     id: DatabaseId,
     replica: &ReplicaHandle,
@@ -170,16 +168,16 @@ async fn state_to_supply(
 ) -> Result<(Database, CommitPoint, LogIndex)> {
     let refused = || aborted("this node has no right copy either".into());
     let database = sql.borrow().database(id).cloned().map_err(|_| refused())?;
-    let (status, applied) = replica.with(|it| (it.database_of(id), it.serves_at().0));
-    if let Some(status) = status {
-        return Ok((database, status.commit_point, applied));
+    let source = replica.with(|it| it.repair_source(id));
+    let source = source.ok_or_else(refused)?;
+    if let Some(required) = source.required_digest {
+        let file = database.clone();
+        let digest = executor::unblock(move || file.content_digest(&source.at)).await;
+        if digest.ok() != Some(required) {
+            return Err(refused());
+        }
     }
-    let wrong = replica.with(|it| it.wrong_file(id)?.commit_point.zip(it.logged_digest(id)));
-    let (at, logged) = wrong.ok_or_else(refused)?;
-    let file = database.clone();
-    let digest = executor::unblock(move || file.content_digest(&at)).await;
-    let is_right = digest.is_ok_and(|digest| digest == logged);
-    (is_right.then_some((database, at, applied))).ok_or_else(refused)
+    Ok((database, source.at, source.applied))
 }
 
 /// Responds to a node that requests pages.

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::MemberRole;
-use ringlite_replica::{BusyReason, DatabaseId, Error, NodeAddress, Result};
+use ringlite_replica::{BusyReason, DatabaseId, Error, NodeAddress, Replica, Result};
 use ringlite_vfs::{FileCheck, PageNumber, VfsError};
 
 use super::halt::Halt;
@@ -67,7 +67,9 @@ pub(super) struct Repairs {
     saved: RefCell<HashSet<DatabaseId>>,
     /// Whether the task that repairs wrong files is running.
     repairs_wrong_files: Cell<bool>,
-    /// Its rate limit, which is that of snapshots.
+    /// Whether the task that scans files for their first digests is running.
+    scans_for_digests: Cell<bool>,
+    /// The rate limit of each, which is that of snapshots.
     bytes_per_second: u64,
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
@@ -90,6 +92,7 @@ impl Repairs {
             unrepaired: RefCell::default(),
             saved: RefCell::default(),
             repairs_wrong_files: Cell::new(false),
+            scans_for_digests: Cell::new(false),
             bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),
             sql: Rc::clone(sql),
@@ -119,6 +122,10 @@ impl Repairs {
         if !self.repairs_wrong_files.get() && !self.repairable().is_empty() {
             self.repairs_wrong_files.set(true);
             executor::spawn(Rc::clone(self).repair_wrong_files()).detach();
+        }
+        if !self.scans_for_digests.get() && !self.replica.with(Replica::files_to_scan).is_empty() {
+            self.scans_for_digests.set(true);
+            executor::spawn(Rc::clone(self).scan_for_digests()).detach();
         }
     }
 
@@ -169,7 +176,7 @@ impl Repairs {
         let mut repaired = 0;
         let mut next = Some(1_u32);
         while let Some(first) = next {
-            let others = self.others_with_databases();
+            let others = self.sources_for(id);
             if others.is_empty() {
                 return Err(failed("no other node has it"));
             }
@@ -252,19 +259,18 @@ impl Repairs {
         Error::Stopped
     }
 
-    /// The other nodes that store the databases. The leader is first, since it has applied the
-    /// most.
-    fn others_with_databases(&self) -> Vec<NodeAddress> {
-        let (members, leader) = self
+    /// The other nodes that store the databases, in the order in which to ask them for one.
+    fn sources_for(&self, id: DatabaseId) -> Vec<NodeAddress> {
+        let (members, preferred) = self
             .replica
-            .with(|replica| (replica.members(), replica.leader_id()));
+            .with(|replica| (replica.members(), replica.preferred_sources(id)));
         let own = self.peers.identity().node;
         let mut others: Vec<_> = members
             .iter()
             .filter(|member| member.role != MemberRole::Spare && member.id.0 != own)
             .map(|member| member.node_address())
             .collect();
-        others.sort_by_key(|other| Some(other.id) != leader);
+        others.sort_by_key(|other| !preferred.contains(&other.id));
         others
     }
 }

@@ -68,6 +68,12 @@ impl Context {
         self.raft.configuration().voters().eq([self.raft.id()])
     }
 
+    /// Whether more than one member stores the databases.
+    pub(crate) fn has_other_copies(&self) -> bool {
+        let members = self.raft.configuration().members().iter();
+        members.filter(|it| it.role.replicates()).count() > 1
+    }
+
     /// The leader that serves requests, as far as this node knows. It names itself only once it
     /// serves, and another node unless that node has reported an impairment.
     pub(crate) fn serving_leader(&self) -> Option<ringlite_raft::NodeId> {

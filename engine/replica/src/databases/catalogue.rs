@@ -28,6 +28,8 @@ pub(crate) struct DatabaseState {
     pub(super) is_incomplete: bool,
     /// Whether its file is from before its digest, and has not matched one yet.
     pub(super) is_unverified: bool,
+    /// Whether this process has computed its checksums, or has compared its pages with them.
+    pub(super) is_scanned: bool,
     pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
@@ -338,6 +340,7 @@ impl Catalogue {
                 status,
                 is_incomplete: false,
                 is_unverified: digest.is_none(),
+                is_scanned: made_from.is_some(),
                 digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,

@@ -5,6 +5,10 @@
 //! digest, plus the changes since. If they agree on another, the leader's file is wrong. Without a
 //! majority the leader tries again later. If the reports differ, it rejects writes and sends no
 //! snapshots meanwhile, since pages of its own copy would corrupt the others.
+//!
+//! A digest is computed from page checksums, and a snapshot can have copied a corrupt checksum to a
+//! majority. No intact file would ever match that digest. So after the first agreement the leader
+//! scans its file, and logs only the result of a survey that began after that.
 
 use std::collections::BTreeMap;
 
@@ -68,6 +72,8 @@ struct Poll {
     reports: BTreeMap<NodeId, ContentDigest>,
     /// What the leader's entries have changed since the request.
     change: ContentDigest,
+    /// Whether an agreed digest may be logged, without a scan and another survey.
+    is_final: bool,
 }
 
 impl Poll {
@@ -107,6 +113,8 @@ pub(crate) struct Surveys {
     ends_at: u64,
     polls: BTreeMap<DatabaseId, Poll>,
     undecided: BTreeMap<DatabaseId, Undecided>,
+    /// The members that have agreed with the leader, where the digest is not logged yet.
+    agreeing: BTreeMap<DatabaseId, Vec<NodeId>>,
     /// Whether this node has led since before the level of digests. Otherwise an earlier leader
     /// may have found copies that differ.
     is_first_leader: bool,
@@ -136,10 +144,24 @@ impl Databases {
         }
         let surveys = &self.surveys;
         let differs = (surveys.polls.get(&id)).is_some_and(|poll| poll.differs(context));
+        let is_trusted = surveys.is_first_leader || surveys.agreeing.contains_key(&id);
         match surveys.undecided.get(&id) {
             Some(undecided) if undecided.has_differing_copies => Dispute::Found,
-            _ if differs || !surveys.is_first_leader => Dispute::Possible,
+            _ if differs || !is_trusted => Dispute::Possible,
             _ => Dispute::None,
+        }
+    }
+
+    /// The databases that get their digests once this leader has scanned their files.
+    pub(crate) fn files_to_scan(&self) -> Vec<DatabaseId> {
+        let is_unscanned =
+            |id: &DatabaseId| self.catalogue.get(*id).is_some_and(|it| !it.is_scanned);
+        (self.surveys.agreeing.keys().copied().filter(is_unscanned)).collect()
+    }
+
+    pub(crate) fn set_scanned(&mut self, id: DatabaseId) {
+        if let Some(state) = self.catalogue.get_mut(id) {
+            state.is_scanned = true;
         }
     }
 
@@ -170,6 +192,11 @@ impl Surveys {
         }
     }
 
+    /// The members that are known to have the leader's copy of a database without a digest.
+    pub(crate) fn agreeing_members(&self, id: DatabaseId) -> &[NodeId] {
+        self.agreeing.get(&id).map_or(&[], Vec::as_slice)
+    }
+
     /// The databases whose copies differ, without a majority for any of them.
     pub(crate) fn disputed(&self) -> impl Iterator<Item = DatabaseId> {
         let disputed = self.undecided.iter();
@@ -193,18 +220,27 @@ impl Surveys {
         }
         self.polls.retain(|id, _| catalogue.is_live(*id));
         self.undecided.retain(|id, _| catalogue.is_live(*id));
+        self.agreeing.retain(|id, _| catalogue.is_live(*id));
         if self.polls.is_empty() {
             self.begin(context, catalogue);
             return None;
         }
-        let mut agreed = Vec::new();
+        let (mut agreed, mut to_scan) = (Vec::new(), Vec::new());
         for (id, poll) in &self.polls {
             match poll.agreed(context) {
                 Some(digest) if poll.reports.get(&context.raft.id()) != Some(&digest) => {
                     return Some(*id);
                 }
-                digest => agreed.extend(digest.map(|digest| (*id, digest + poll.change))),
+                Some(digest) if poll.is_final => agreed.push((*id, digest + poll.change)),
+                Some(digest) => to_scan.push((*id, digest)),
+                None => {}
             }
+        }
+        for (id, digest) in to_scan {
+            self.undecided.remove(&id);
+            let mut reports = self.polls.remove(&id).unwrap_or_default().reports;
+            reports.retain(|_, reported| *reported == digest);
+            self.agreeing.insert(id, reports.into_keys().collect());
         }
         self.log_digests(context, catalogue, &agreed);
         if context.now >= self.ends_at {
@@ -215,8 +251,14 @@ impl Surveys {
 
     fn begin(&mut self, context: &mut Context, catalogue: &Catalogue) {
         let due_at = |id| self.undecided.get(&id).map_or(0, |it| it.retry_at);
+        // Without another copy, a scan could not change the digest.
+        let is_alone = !context.has_other_copies();
+        let is_final = |state: &DatabaseState| state.is_scanned || is_alone;
         let lacking = catalogue.iter().filter(|(id, state)| {
-            state.digests.newest().is_none() && due_at(*id) <= context.now && catalogue.is_live(*id)
+            state.digests.newest().is_none()
+                && due_at(*id) <= context.now
+                && catalogue.is_live(*id)
+                && (is_final(state) || !self.agreeing.contains_key(id))
         });
         let mut lacking = Vec::from_iter(lacking);
         lacking.sort_by_key(|(id, _)| due_at(*id));
@@ -233,7 +275,11 @@ impl Surveys {
             + WAIT_TIMEOUTS * context.election_ticks()
             + extra_ticks.min(DISPUTE_PAUSE_TICKS_MAX);
         for (database, state) in lacking {
-            self.polls.insert(database, Poll::default());
+            let poll = Poll {
+                is_final: is_final(state),
+                ..Poll::default()
+            };
+            self.polls.insert(database, poll);
             let (at, survey) = (state.logged(), Some(index));
             let effect = DatabaseEffect::ComputeDigest {
                 database,
@@ -260,6 +306,7 @@ impl Surveys {
         for (id, digest) in agreed {
             self.polls.remove(id);
             self.undecided.remove(id);
+            self.agreeing.remove(id);
             if let Some(state) = catalogue.get_mut(*id) {
                 state.digests.note(index, Some(*digest));
             }

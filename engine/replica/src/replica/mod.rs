@@ -11,6 +11,8 @@ mod requests;
 mod status;
 mod verification;
 
+pub use verification::RepairSource;
+
 use std::collections::BTreeSet;
 
 use ringlite_raft::{
@@ -196,6 +198,7 @@ impl Replica {
                 has_rebuilt_checksums,
             } => self.digest_computed(database, survey, digest, has_rebuilt_checksums),
             Input::Repaired { database } => self.databases.catalogue.schedule_check(database),
+            Input::FileScanned { database } => self.databases.set_scanned(database),
             Input::Applied {
                 database,
                 index,

@@ -1,13 +1,25 @@
 //! Checks database files against the log, and keeps a node with a wrong file from serving as the
 //! leader.
 
-use ringlite_raft::{Input as ToRaft, LogIndex};
-use ringlite_vfs::ContentDigest;
+use ringlite_raft::{Input as ToRaft, LogIndex, NodeId};
+use ringlite_vfs::{CommitPoint, ContentDigest};
 
 use super::Replica;
 use crate::databases::{FileStatus, propose_acts};
 use crate::payload::DatabaseAct;
 use crate::{DatabaseEffect, DatabaseId, DigestReport, Effect, WrongFile};
+
+/// The state of a database from which a node supplies pages and checksums to another one.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairSource {
+    /// The commit.
+    pub at: CommitPoint,
+    /// The newest entry that it contains.
+    pub applied: LogIndex,
+    /// For a wrong file: it is a source only if its checksums have this digest. A page that fails
+    /// its checksum is not sent, so members with different bad pages can repair each other.
+    pub required_digest: Option<ContentDigest>,
+}
 
 impl Replica {
     /// The databases whose files are missing or differ from the log.
@@ -25,6 +37,38 @@ impl Replica {
         let disputed = self.databases.surveys.disputed();
         let states = disputed.filter_map(|id| self.databases.catalogue.get(id));
         states.map(|state| state.name().to_owned()).collect()
+    }
+
+    /// On a leader: the databases that get their first digests after an
+    /// [`Input::FileScanned`](crate::Input::FileScanned).
+    pub fn files_to_scan(&self) -> Vec<DatabaseId> {
+        self.databases.files_to_scan()
+    }
+
+    /// The members that a repair should ask first. Without a digest, the others may have a wrong
+    /// file.
+    pub fn preferred_sources(&self, id: DatabaseId) -> Vec<NodeId> {
+        let agreeing = self.databases.surveys.agreeing_members(id).iter().copied();
+        agreeing.chain(self.context.raft.leader()).collect()
+    }
+
+    /// What this node can supply for the repair of another node's file.
+    pub fn repair_source(&self, id: DatabaseId) -> Option<RepairSource> {
+        let (at, required_digest) = match self.database_of(id) {
+            Some(status) => (status.commit_point, None),
+            None => {
+                let (file, logged) = (self.wrong_file(id)?, self.logged_digest(id));
+                // An outvoted leader may have the only intact checksum of a page.
+                let is_complete = !self.databases.catalogue.get(id)?.is_incomplete();
+                let is_usable = logged.is_some() || file.is_outvoted && is_complete;
+                (file.commit_point.filter(|_| is_usable)?, logged)
+            }
+        };
+        Some(RepairSource {
+            at,
+            applied: self.serves_at().0,
+            required_digest,
+        })
     }
 
     /// The digest that the log has for a database at the applied index.
@@ -158,8 +202,7 @@ impl Replica {
             }
             return;
         }
-        let members = context.raft.configuration().members().iter();
-        let has_standby = members.filter(|it| it.role.replicates()).count() > 1;
+        let has_standby = context.has_other_copies();
         let files = catalogue.wrong_files();
         let lost = Vec::from_iter(files.filter(|file| !(has_standby && file.has_digest)));
         // Pending changes would mix with the pages of another state.

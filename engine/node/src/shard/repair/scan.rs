@@ -1,10 +1,11 @@
-//! Slowly reads all database files, to find corrupt pages before another copy fails too.
+//! Slowly reads all database files, to find corrupt pages before another copy fails too. A leader
+//! also reads a file, at a higher rate, before it logs its first digest.
 
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Replica};
+use ringlite_replica::{DatabaseId, Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_vfs::Database;
 
@@ -12,8 +13,7 @@ use super::Repairs;
 
 /// A node that has just started has more urgent reads.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
-/// The pause after each slice of 128 KiB, which limits the scan to 1 MiB/s.
-const SLICE_PAUSE: Duration = Duration::from_millis(125);
+const BACKGROUND_BYTES_PER_SECOND: u64 = 1 << 20;
 /// The pause after a pass is this many times as long as the pass, but at least ten minutes.
 const PASS_PAUSE_FACTOR: u32 = 9;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(600);
@@ -24,25 +24,43 @@ impl Repairs {
         while !self.halt.is_raised() {
             let begun = Instant::now();
             for status in self.replica.with(Replica::databases) {
-                self.scan_file(status.id).await;
+                self.scan_file(status.id, BACKGROUND_BYTES_PER_SECOND).await;
             }
             executor::sleep(PASS_PAUSE_MIN.max(PASS_PAUSE_FACTOR * begun.elapsed())).await;
         }
     }
 
-    async fn scan_file(&self, id: DatabaseId) -> Option<()> {
-        let slices = self.healthy_database(id)?.scan_slices();
-        for slice in slices {
-            executor::sleep(SLICE_PAUSE).await;
-            let (database, numbers) = (self.healthy_database(id)?, slice.clone());
-            if executor::unblock(move || database.looks_corrupt(numbers)).await {
-                self.confirm_corruption(id, slice).await;
+    /// Scans the files that wait for their first digests, one after another. One with a corrupt
+    /// page is scanned again after its repair.
+    pub(super) async fn scan_for_digests(self: Rc<Self>) {
+        for id in self.replica.with(Replica::files_to_scan) {
+            if self.scan_file(id, self.bytes_per_second).await.is_some() {
+                self.replica.step(Input::FileScanned { database: id });
             }
         }
-        Some(())
+        self.scans_for_digests.set(false);
+    }
+
+    /// Returns `None` unless all pages were read and are intact, and the file is still the same.
+    async fn scan_file(&self, id: DatabaseId, bytes_per_second: u64) -> Option<()> {
+        let (database, mut is_complete) = (self.healthy_database(id)?, true);
+        let healthy = || self.healthy_database(id).filter(|it| it.is_same(&database));
+        for slice in database.scan_slices() {
+            let bytes = slice.len() * database.page_size().as_usize();
+            executor::sleep(Duration::from_secs_f64(
+                bytes as f64 / bytes_per_second as f64,
+            ))
+            .await;
+            let (file, numbers) = (healthy()?, slice.clone());
+            if executor::unblock(move || file.looks_corrupt(numbers)).await {
+                is_complete &= self.confirm_corruption(id, slice).await.is_some();
+            }
+        }
+        (is_complete && healthy().is_some()).then_some(())
     }
 
     /// Checks a slice as a repair does, and reports any corrupt page, which starts the repair.
+    /// Returns `None` if the check has failed.
     async fn confirm_corruption(&self, id: DatabaseId, slice: Range<u32>) -> Option<()> {
         let status = self.replica.with(|replica| replica.database_of(id))?;
         let pin = self.healthy_database(id)?.pin(&status.commit_point).ok()?;

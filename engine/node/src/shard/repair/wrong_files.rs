@@ -93,7 +93,7 @@ impl Repairs {
             let check = executor::unblock(check).await;
             let check = check.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
-            let mut sources = self.others_with_databases();
+            let mut sources = self.sources_for(id);
             sources.sort_by_key(|other| other.id != source.id);
             let (written, lacking) = self.replace_pages(id, check, sources).await?;
             (replaced, missing) = (replaced + written, missing.or(lacking));
@@ -119,7 +119,7 @@ impl Repairs {
         first: u32,
     ) -> Result<(NodeAddress, FetchedChecksums)> {
         let mut reason = "no other node has it".to_owned();
-        for other in self.others_with_databases() {
+        for other in self.sources_for(id) {
             let (applied, _) = self.replica.with(Replica::serves_at);
             match fetch_checksums(&self.peers, &other, id, applied, first).await {
                 Ok(fetched) => return Ok((other, fetched)),

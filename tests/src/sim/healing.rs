@@ -395,6 +395,7 @@ impl Cluster {
                 .filter_map(|node| node.process.as_ref());
             processes.into_iter().all(Process::has_idle_threads)
         });
+        self.await_surveys();
         let sound = self.sound();
         self.settle("agreement", |cluster| {
             let first = status(cluster, sound[0]).commit;

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ringlite_replica::DatabaseId;
 
+use super::clock::TICK;
 use super::cluster::Cluster;
 use super::node::Node;
 use super::operation::{FLEETING, RESTORED};
@@ -17,6 +18,8 @@ const DATABASES: [&str; 2] = ["db0", "db1"];
 /// With a log window of up to this size, this many writes usually make a snapshot necessary.
 const SHORT_LOG_BYTES: u64 = 60_000;
 const WRITES_MAX: usize = 200;
+/// The surveys and their pauses double until they reach 1,000 ticks.
+const DISPUTE_TICKS_MAX: u64 = 6_000;
 
 /// A database file and its checksums, as they were on some node.
 struct SavedCopy {
@@ -185,6 +188,24 @@ impl Cluster {
         let leader = self.leader().and_then(|at| self.nodes[at].process.as_ref());
         self.oracle.files_rot
             && leader.is_some_and(|leader| !leader.replica().disputed_databases().is_empty())
+    }
+
+    /// If flipped bits keep most voters from reporting a digest, the leader withholds snapshots,
+    /// but repeats its survey for a while before it calls that a dispute.
+    pub(super) fn await_surveys(&mut self) {
+        let deadline = self.now + DISPUTE_TICKS_MAX * TICK;
+        while self.oracle.files_rot && self.now < deadline && !self.has_dispute_over_corruption() {
+            let leader = self.leader().and_then(|at| self.nodes[at].process.as_ref());
+            let Some(replica) = leader.map(|leader| leader.replica()) else {
+                return;
+            };
+            let agreed = replica.files_to_scan();
+            let is_settled = |id| replica.logged_digest(id).is_some() || agreed.contains(&id);
+            if replica.databases().iter().all(|it| is_settled(it.id)) {
+                return;
+            }
+            self.step();
+        }
     }
 
     /// The nodes that have found a wrong file, and have not repaired it yet.

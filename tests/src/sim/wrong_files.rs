@@ -199,9 +199,7 @@ impl Cluster {
             let Some(replica) = leader.map(|leader| leader.replica()) else {
                 return;
             };
-            let agreed = replica.files_to_scan();
-            let is_settled = |id| replica.logged_digest(id).is_some() || agreed.contains(&id);
-            if replica.databases().iter().all(|it| is_settled(it.id)) {
+            if (replica.databases().iter()).all(|it| replica.logged_digest(it.id).is_some()) {
                 return;
             }
             self.step();

@@ -160,7 +160,7 @@ async fn read_checksums(
     })
 }
 
-/// A database with its state at the applied index, if its checksums match the log.
+/// A database with its state at the applied index, unless its checksums differ from the log.
 async fn state_to_supply(
     id: DatabaseId,
     replica: &ReplicaHandle,

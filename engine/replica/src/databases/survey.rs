@@ -7,8 +7,8 @@
 //! snapshots meanwhile, since pages of its own copy would corrupt the others.
 //!
 //! A digest is computed from page checksums, and a snapshot can have copied a corrupt checksum to a
-//! majority. No intact file would ever match that digest. So after the first agreement the leader
-//! scans its file, and logs only the result of a survey that began after that.
+//! majority. No intact file would ever match that digest. So the leader logs only the result of a
+//! survey that began after it had scanned its file. An earlier agreement only lets writes continue.
 
 use std::collections::BTreeMap;
 
@@ -152,11 +152,17 @@ impl Databases {
         }
     }
 
-    /// The databases that get their digests once this leader has scanned their files.
-    pub(crate) fn files_to_scan(&self) -> Vec<DatabaseId> {
-        let is_unscanned =
-            |id: &DatabaseId| self.catalogue.get(*id).is_some_and(|it| !it.is_scanned);
-        (self.surveys.agreeing.keys().copied().filter(is_unscanned)).collect()
+    /// The files to scan for their first digests: that of the users, and then the smallest first.
+    /// Followers scan too, since their corrupt checksums could cause a dispute.
+    pub(crate) fn files_to_scan(&self, context: &Context) -> Vec<DatabaseId> {
+        if context.format_level() < FormatLevel::CONTENT_DIGESTS || !context.has_other_copies() {
+            return Vec::new();
+        }
+        let mut files = Vec::from_iter(self.catalogue.iter().filter(|(_, state)| {
+            !state.is_scanned && state.digests.newest().is_none() && !state.is_wrong()
+        }));
+        files.sort_by_key(|(_, state)| (state.name() != USERS_DATABASE, state.bytes()));
+        files.into_iter().map(|(id, _)| id).collect()
     }
 
     pub(crate) fn set_scanned(&mut self, id: DatabaseId) {

@@ -16,7 +16,7 @@ pub struct RepairSource {
     pub at: CommitPoint,
     /// The newest entry that it contains.
     pub applied: LogIndex,
-    /// For a wrong file: it is a source only if its checksums have this digest. A page that fails
+    /// A wrong file is a source only if its checksums have the logged digest. A page that fails
     /// its checksum is not sent, so members with different bad pages can repair each other.
     pub required_digest: Option<ContentDigest>,
 }
@@ -39,10 +39,10 @@ impl Replica {
         states.map(|state| state.name().to_owned()).collect()
     }
 
-    /// On a leader: the databases that get their first digests after an
-    /// [`Input::FileScanned`](crate::Input::FileScanned).
+    /// The databases without a digest that await an
+    /// [`Input::FileScanned`](crate::Input::FileScanned), in the order in which to scan them.
     pub fn files_to_scan(&self) -> Vec<DatabaseId> {
-        self.databases.files_to_scan()
+        self.databases.files_to_scan(&self.context)
     }
 
     /// The members that a repair should ask first. Without a digest, the others may have a wrong

@@ -1,5 +1,5 @@
-//! Slowly reads all database files, to find corrupt pages before another copy fails too. A leader
-//! also reads a file, at a higher rate, before it logs its first digest.
+//! Slowly reads all database files, to find corrupt pages before another copy fails too. A file
+//! without a digest is first read once at a higher rate.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -34,7 +34,8 @@ impl Repairs {
     /// page is scanned again after its repair.
     pub(super) async fn scan_for_digests(self: Rc<Self>) {
         for id in self.replica.with(Replica::files_to_scan) {
-            if self.scan_file(id, self.bytes_per_second).await.is_some() {
+            let has_digest = self.replica.with(|it| it.logged_digest(id)).is_some();
+            if !has_digest && self.scan_file(id, self.bytes_per_second).await.is_some() {
                 self.replica.step(Input::FileScanned { database: id });
             }
         }

@@ -210,7 +210,7 @@ pub static SETTINGS: &[Setting] = settings! {
     ///
     /// A member that is further behind receives a snapshot of the shard's databases.
     "log-window": "SIZE" = Size(0, u64::MAX, |it| &mut it.shard.log_window_bytes);
-    /// Maximum bytes per second for sending a snapshot, and for repairing or verifying a whole file
+    /// Maximum bytes per second for sending a snapshot to a member, and for similar bulk IO
     "snapshot-rate": "SIZE" = Size(MIB, TIB, |it| &mut it.shard.snapshot_bytes_per_second);
     /// Minimise the traffic between this node and the others, even on fast links
     ///

@@ -166,6 +166,7 @@ impl Cluster {
                     | Error::OutcomeUnknown
                     | Error::NoDatabaseOpened
                     | Error::Busy { .. }
+                    | Error::Removed
                     | Error::Stopped,
                 ) => {}
                 Err(error) if self.oracle.is_told_damage(&error) => {}

@@ -30,6 +30,9 @@ pub(crate) struct DatabaseState {
     pub(super) is_unverified: bool,
     /// Whether this process has computed its checksums, or has compared its pages with them.
     pub(super) is_scanned: bool,
+    /// The applied index at which its file has ceased to be wrong. The file may match the log only
+    /// together with the entries up to there.
+    pub(super) repaired_at: LogIndex,
     pub(super) digests: LoggedDigests,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
@@ -341,6 +344,7 @@ impl Catalogue {
                 is_incomplete: false,
                 is_unverified: digest.is_none(),
                 is_scanned: made_from.is_some(),
+                repaired_at: LogIndex::ZERO,
                 digests: LoggedDigests::new(file.applied, digest),
                 file,
                 committed: None,

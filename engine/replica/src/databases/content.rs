@@ -104,12 +104,15 @@ pub(super) fn has_digests(context: &Context, index: LogIndex) -> bool {
 }
 
 impl Databases {
-    /// Records the result of a check.
-    pub(crate) fn set_checked(&mut self, id: DatabaseId, status: FileStatus) {
+    /// Records the result of a check at the index `applied`.
+    pub(crate) fn set_checked(&mut self, id: DatabaseId, status: FileStatus, applied: LogIndex) {
         let Some(state) = self.catalogue.get_mut(id) else {
             return;
         };
         if status == FileStatus::Right {
+            if state.is_wrong() {
+                state.repaired_at = applied;
+            }
             // A file that was missing has been repaired to a later state than the manifest's.
             self.checkpoints.is_unrecorded |= state.is_wrong() || state.is_incomplete;
             state.is_incomplete = false;

@@ -129,7 +129,7 @@ impl Snapshots {
         let sending = sending.find(|sending| sending.id == id)?;
         let target = |id: &DatabaseId| match catalogue.get(*id) {
             Some(state) if mutation!(CopyTakenForItsBeginning) => state.file.applied,
-            Some(state) => state.file.target,
+            Some(state) => state.file.target.max(state.repaired_at),
             // Its copy must stay invisible until the entry that drops it is applied.
             None => context.applied,
         };

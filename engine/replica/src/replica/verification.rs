@@ -139,7 +139,8 @@ impl Replica {
                 checked_at: self.context.applied,
             },
         };
-        self.databases.set_checked(database, status);
+        self.databases
+            .set_checked(database, status, self.context.applied);
         let effect = DatabaseEffect::FileChecked { database, is_right };
         self.context.effects.push_back(effect.into());
         if !is_right && !mutation!(WrongFileLeads) {
@@ -156,7 +157,8 @@ impl Replica {
                 is_vouched_for: false,
                 checked_at: self.context.applied,
             };
-            self.databases.set_checked(outvoted, status);
+            self.databases
+                .set_checked(outvoted, status, self.context.applied);
             self.context.raft.step(ToRaft::Resign);
         }
         let is_unfit = self.databases.catalogue.has_wrong_file() && !mutation!(WrongFileLeads);

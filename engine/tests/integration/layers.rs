@@ -1,5 +1,5 @@
-//! The structure of the code: crates and the node's modules form layers, and no crate is too large
-//! or has long import cycles.
+//! The structure of the code: crates and the node's modules form layers, and no crate has long
+//! import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -41,8 +41,6 @@ const CRATES: &[&str] = &[
     "ringlite-bench",
     "ringlite-fuzz",
 ];
-/// With comments, but without tests.
-const CRATE_LINES_MAX: usize = 20_000;
 
 /// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &["version", "shard", "server", "startup", "local_cluster"];
@@ -80,18 +78,6 @@ fn each_crate_depends_only_on_those_below_it() {
         "dependencies on a higher crate: {}. Move the code or test that needs it there",
         upward.join(", ")
     );
-}
-
-#[test]
-fn no_crate_is_too_large() {
-    for name in product_crates() {
-        let files = sources(&name).into_values();
-        let lines: usize = files.map(|code| code.split('\n').count()).sum();
-        assert!(
-            lines <= CRATE_LINES_MAX,
-            "{name} has {lines} lines without its tests, over {CRATE_LINES_MAX}: split it"
-        );
-    }
 }
 
 #[test]

@@ -110,7 +110,7 @@ impl Databases {
             return;
         };
         if status == FileStatus::Right {
-            if state.is_wrong() {
+            if state.is_wrong() || state.is_incomplete {
                 state.repaired_at = applied;
             }
             // A file that was missing has been repaired to a later state than the manifest's.

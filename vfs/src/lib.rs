@@ -123,6 +123,7 @@ mod rollback;
 mod scan;
 mod scout;
 mod spill;
+mod stable_copy;
 mod sync;
 mod temporary;
 mod unnamed_file;
@@ -169,6 +170,7 @@ pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
 pub use scout::{ColdRange, Scout};
+pub use stable_copy::StableCopy;
 pub use unnamed_file::ScratchFile;
 pub use wal_position::WalPosition;
 

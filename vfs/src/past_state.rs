@@ -31,6 +31,11 @@ impl PastState {
         self.pin.at().page_count()
     }
 
+    /// The last frame of its commit.
+    pub(crate) fn frame(&self) -> u32 {
+        self.pin.at().position.frame
+    }
+
     pub(crate) fn epoch(&self) -> &Epoch {
         &self.epoch
     }

@@ -11,15 +11,11 @@ use ringlite_replica::{
     DatabaseEffect, DatabaseFile, DatabaseId, Error, Input, WrongFile,
     deltas::Bases,
     payload::{DatabaseChange, RestoreId},
-    request::Digest,
 };
-use ringlite_vfs::{
-    Backfill, CommitPoint, Database, PageNumber, PageSize, PastState, Reach, VfsError,
-};
-use xxhash_rust::xxh3::Xxh3;
+use ringlite_vfs::{Backfill, CommitPoint, Database, PageSize, Reach, VfsError};
 
 use super::restore::RestoreFile;
-use super::{Sql, io_error};
+use super::{PinnedPages, Sql, io_error};
 use ringlite_runtime::database_mark;
 
 /// How long a restart of a WAL waits for readers on other threads.
@@ -495,127 +491,6 @@ impl Sql {
         at: &CommitPoint,
         applied: LogIndex,
     ) -> Result<PinnedPages, Error> {
-        PinnedPages::new(self.database(id)?.clone(), at, applied)
+        PinnedPages::new(self.database(id)?, at, applied)
     }
-}
-
-/// The number of pages that are hashed between two checks for a cancelled digest.
-const HASHED_PAGES: u32 = 16 << 10;
-
-/// A digest that is being computed.
-pub struct Hashing {
-    pages: PinnedPages,
-    hash: Xxh3,
-    page_count: u32,
-    next: u32,
-}
-
-impl Hashing {
-    /// Starts a digest of these pages.
-    pub fn of(pages: PinnedPages) -> Self {
-        Self {
-            pages,
-            hash: Xxh3::new(),
-            page_count: 0,
-            next: 1,
-        }
-    }
-
-    /// Hashes the next pages. Returns false if none are left.
-    pub fn hash_next(&mut self) -> Result<bool, Error> {
-        let end = self.next.saturating_add(HASHED_PAGES);
-        let before = self.page_count;
-        let (hash, page_count) = (&mut self.hash, &mut self.page_count);
-        let PinnedPages { database, past, .. } = &self.pages;
-        database
-            .read_page_range_at(past, self.next..end, &mut |_, page| {
-                *page_count += 1;
-                hash.update(page);
-            })
-            .map_err(|error| cannot_read(&error))?;
-        self.next = end;
-        Ok(self.page_count > before)
-    }
-
-    /// The digest of the pages hashed so far.
-    pub fn digest(&self) -> Digest {
-        Digest {
-            applied: self.pages.applied,
-            page_count: self.page_count,
-            page_size: self.pages.database.page_size().bytes(),
-            digest: format!("{:032x}", self.hash.digest128()),
-        }
-    }
-}
-
-/// The pages of a database as of one commit.
-pub struct PinnedPages {
-    database: Database,
-    past: PastState,
-    applied: LogIndex,
-}
-
-impl PinnedPages {
-    /// Pins the pages of a database as of `at`, which is its state at the index `applied`.
-    pub fn new(database: Database, at: &CommitPoint, applied: LogIndex) -> Result<Self, Error> {
-        let past = database
-            .past_state(at)
-            .map_err(|error| cannot_read(&error))?;
-        Ok(Self {
-            database,
-            past,
-            applied,
-        })
-    }
-
-    /// The applied index that the pages correspond to.
-    pub fn applied(&self) -> LogIndex {
-        self.applied
-    }
-
-    /// Reads and hashes all pages, which is slow.
-    pub fn digest(self) -> Result<Digest, Error> {
-        let mut hashing = Hashing::of(self);
-        while hashing.hash_next()? {}
-        Ok(hashing.digest())
-    }
-
-    /// Consecutive pages from `first`: about `bytes_max` bytes, but at least one page. Empty after
-    /// the last page.
-    pub fn slice(&self, first: u32, bytes_max: usize) -> Result<Vec<u8>, Error> {
-        let pages = (bytes_max as u32 / self.database.page_size().bytes()).max(1);
-        let mut slice = Vec::with_capacity(bytes_max);
-        self.database
-            .read_page_range_at(
-                &self.past,
-                first..first.saturating_add(pages),
-                &mut |_, page| {
-                    slice.extend_from_slice(page);
-                },
-            )
-            .map_err(|error| cannot_read(&error))?;
-        Ok(slice)
-    }
-
-    /// Reads the given pages, omitting those that do not exist or are corrupt on this node.
-    pub fn read(&self, numbers: &[PageNumber]) -> Result<Vec<(PageNumber, Bytes)>, Error> {
-        let mut pages = Vec::with_capacity(numbers.len());
-        for number in numbers {
-            let only = number.0..number.0.saturating_add(1);
-            let read = self
-                .database
-                .read_page_range_at(&self.past, only, &mut |number, page| {
-                    pages.push((number, Bytes::copy_from_slice(page)));
-                });
-            match read {
-                Ok(()) | Err(VfsError::DamagedPage { .. }) => {}
-                Err(error) => return Err(cannot_read(&error)),
-            }
-        }
-        Ok(pages)
-    }
-}
-
-fn cannot_read(error: &VfsError) -> Error {
-    Error::misuse(rusqlite::ffi::SQLITE_IOERR, error.to_string())
 }

@@ -28,6 +28,7 @@ mod last_error;
 mod limits;
 mod long_work;
 pub mod memory;
+mod pinned_pages;
 mod pragmas;
 mod program;
 pub mod progress;
@@ -54,11 +55,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use access::Access;
-pub use databases::{Hashing, PinnedPages};
 use direct::Direct;
 use large::Large;
 pub use limits::{limit_heap, remove_default_heap_limit};
 pub use long_work::{Cancelled, LongWrite};
+pub use pinned_pages::{Hashing, PinnedPages};
 use restore::RestoreFile;
 use ringlite_raft::{FormatLevel, LogIndex};
 use ringlite_replica::{

@@ -23,5 +23,6 @@ mod restart;
 mod rollback;
 mod scouts;
 mod soak;
+mod stable_copy;
 mod threads;
 mod transaction_size;

@@ -15,6 +15,7 @@ use ringlite_replica::{
 use ringlite_vfs::Pin;
 
 use super::Shard;
+use super::long_pins::let_checkpoints_pass;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_runtime::executor;
 use ringlite_sql::{PinnedPages, Sql};
@@ -99,8 +100,10 @@ impl Backup {
             page_size: page_size.map_or(0, ringlite_vfs::PageSize::bytes),
             page_count: status.commit_point.page_count(),
         };
+        let pages = Arc::new(pages);
+        let_checkpoints_pass(&shard.replica, status.id, &pages);
         Ok(Self {
-            pages: Arc::new(pages),
+            pages,
             head,
             next_page: 1,
             shard,
@@ -132,7 +135,11 @@ impl Backup {
             executor::sleep(pause).await;
         }
         let (pages, first) = (Arc::clone(&self.pages), self.next_page);
-        let slice = executor::unblock(move || pages.slice(first, SLICE_BYTES)).await?;
+        let read = move || {
+            pages.discard_before(first);
+            pages.slice(first, SLICE_BYTES)
+        };
+        let slice = executor::unblock(read).await?;
         self.next_page += slice.len() as u32 / self.head.page_size.max(1);
         self.schedule_next_slice();
         Ok(slice)
@@ -144,7 +151,7 @@ impl Backup {
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.paced_until = now + PACED_TIME;
         }
-        // The backup blocks checkpoints, so a longer one needs more memory.
+        // A longer backup would have to save more pages.
         let is_urgent = (self.shard).with_replica(|it| it.is_checkpoint_behind(self.database));
         if now < self.paced_until && !is_urgent {
             self.next_slice_at = now + SLICE_PAUSE;

@@ -2,12 +2,14 @@
 
 use std::rc::Rc;
 
-use ringlite_replica::{BusyReason, Error, Result, request::Reply};
+use ringlite_replica::{BusyReason, DatabaseId, Error, Result, request::Reply};
 use ringlite_runtime::executor;
 use ringlite_sql::{Hashing, PinnedPages};
 
-/// The most digests that may be running or waiting for a thread. Each one keeps checkpoints from
-/// overwriting its pages.
+use super::long_pins::let_checkpoints_pass;
+use super::replica_handle::ReplicaHandle;
+
+/// The most digests that may be running or waiting for a thread. Each one holds a pin.
 const RUNNING_MAX: usize = 16;
 
 /// Limits the concurrent digests of a shard.
@@ -37,8 +39,13 @@ impl Digests {
 impl RunningDigest {
     /// Hashes the pages in slices. Ends early, with a meaningless digest, once `is_awaited` returns
     /// false.
-    pub(super) async fn finish(self, is_awaited: impl Fn() -> bool) -> Result<Reply> {
+    pub(super) async fn finish(
+        self,
+        (replica, id): (&ReplicaHandle, DatabaseId),
+        is_awaited: impl Fn() -> bool,
+    ) -> Result<Reply> {
         let mut hashing = Hashing::of(self.pages);
+        let_checkpoints_pass(replica, id, hashing.pages());
         loop {
             let hashed = executor::unblock(move || hashing.hash_next().map(|more| (more, hashing)));
             match hashed.await? {

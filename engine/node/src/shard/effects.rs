@@ -211,7 +211,8 @@ impl Shard {
         };
         let shard = Rc::clone(self);
         executor::spawn(async move {
-            let reply = digest.finish(|| shard.is_awaited(request)).await;
+            let is_awaited = || shard.is_awaited(request);
+            let reply = digest.finish((&shard.replica, database), is_awaited).await;
             shard.deliver(request, reply, TransactionState::None);
         })
         .detach();

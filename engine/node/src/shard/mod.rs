@@ -26,6 +26,7 @@ pub mod handles;
 mod iteration;
 pub mod leadership;
 pub mod link;
+mod long_pins;
 pub(crate) mod long_work;
 mod manifest;
 mod members;

@@ -131,7 +131,7 @@ async fn read_pages(
     await_applied(replica, request.index_min).await?;
     let (database, at, applied) = state_to_supply(request.database, replica, sql).await?;
     let page_size = database.page_size();
-    let pages = PinnedPages::new(database, &at, applied).map_err(Error::other)?;
+    let pages = PinnedPages::new(&database, &at, applied).map_err(Error::other)?;
     if request.numbers.len() * page_size.as_usize() > REQUEST_BYTES_MAX {
         return Err(aborted("too many pages requested".into()));
     }

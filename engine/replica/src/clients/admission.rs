@@ -70,6 +70,10 @@ impl<'a> Admission<'a> {
         self.databases.checkpoints.is_checkpointing_large(database)
     }
 
+    pub(super) fn is_throttling(&self, context: &Context, database: DatabaseId) -> bool {
+        self.databases.is_throttling(context, database)
+    }
+
     pub(super) fn check_writable(&self, context: &Context) -> Result<(), Error> {
         self.members.check_writes(context)
     }

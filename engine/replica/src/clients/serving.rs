@@ -201,10 +201,15 @@ impl Clients {
             }
         }
         for database in self.queues.waited_for() {
-            // That checkpoint will end, and a retry would not speed it up.
-            if admission.is_checkpointing_large(database) && !self.is_writing_in(database) {
+            if self.is_writing_in(database) {
+                continue;
+            }
+            // These checkpoints will end, and a retry would not speed them up.
+            if admission.is_checkpointing_large(database) {
                 let deadline = now + context.config.write_wait_ticks;
                 self.queues.postpone(database, deadline);
+            } else if admission.is_throttling(context, database) {
+                self.queues.restart_timeouts(database, now);
             }
         }
         for parked in self

@@ -199,6 +199,15 @@ impl WriteQueues {
         }
     }
 
+    /// Gives each writer that waits for a database its whole busy timeout again.
+    pub(super) fn restart_timeouts(&mut self, database: DatabaseId, now: u64) {
+        for parked in self.parked.values_mut() {
+            if parked.opens_with.is_none() && parked.databases.contains(&database) {
+                parked.deadline = parked.deadline.max(now.saturating_add(parked.wait_ticks));
+            }
+        }
+    }
+
     /// Removes the waiting requests of a session.
     pub(super) fn withdraw(&mut self, session: SessionId) -> Vec<Parked> {
         let waiting = self.parked.iter();

@@ -156,6 +156,11 @@ impl Databases {
         state.is_some_and(|it| self.is_throttled(context, id, it) || outgrows_space(context, it))
     }
 
+    /// Whether writers have to wait for a checkpoint that frees memory.
+    pub(crate) fn is_throttling(&self, context: &Context, id: DatabaseId) -> bool {
+        (self.catalogue.get(id)).is_some_and(|state| self.is_throttled(context, id, state))
+    }
+
     /// Waiting helps only while a checkpoint is in progress, and no reader or copy has blocked the
     /// last one.
     fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
@@ -170,8 +175,7 @@ impl Databases {
 
     /// Checks the limit of a database after an entry was applied to it.
     pub(super) fn throttle_appends(&mut self, context: &Context, id: DatabaseId) {
-        let state = self.catalogue.get(id);
-        if state.is_some_and(|state| self.is_throttled(context, id, state)) {
+        if self.is_throttling(context, id) {
             self.pacing.throttled_apply = Some(id);
         }
     }
@@ -179,10 +183,7 @@ impl Databases {
     /// Whether a follower has to wait for a checkpoint before it accepts more entries. Those that
     /// it has are still applied, since they take more memory before that.
     pub(crate) fn are_appends_throttled(&self, context: &Context) -> bool {
-        self.pacing.throttled_apply.is_some_and(|id| {
-            let state = self.catalogue.get(id);
-            state.is_some_and(|state| self.is_throttled(context, id, state))
-        })
+        (self.pacing.throttled_apply).is_some_and(|id| self.is_throttling(context, id))
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -21,6 +22,9 @@ use super::backups::Pages;
 use super::operations::internal;
 use super::scratch::{ScratchFile, sqlite_error};
 use super::slots::Slot;
+
+/// How long a dump waits for the memory of a large row.
+const MEMORY_WAIT: Duration = Duration::from_secs(30);
 
 /// The size of the output's chunks, and how many of them wait for the client.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -237,8 +241,9 @@ impl Snapshot for DatabaseCopy {
         while let Some(row) = rows.next()? {
             let bytes_of = |column| row.get_ref_unwrap(column).as_bytes().map_or(0, <[u8]>::len);
             // Once as values, and once as SQL literals.
-            let _memory = Reservation::new(2 * (0..columns).map(bytes_of).sum::<usize>())
-                .map_err(Error::from)?;
+            let bytes = 2 * (0..columns).map(bytes_of).sum::<usize>();
+            let _memory =
+                Reservation::wait_for_committed(bytes, MEMORY_WAIT).map_err(Error::from)?;
             let row: Result<Vec<Value>, _> = (0..columns).map(|column| row.get(column)).collect();
             take(&batch(vec![row?]))?;
         }

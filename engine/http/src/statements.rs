@@ -38,9 +38,12 @@ pub(super) struct Parsed {
 
 /// Parses a JSON body.
 pub(super) fn read(body: &[u8]) -> Result<Parsed, Rejection> {
+    let mut parser = Parser {
+        body_bytes: body.len(),
+        ..Parser::default()
+    };
     let body: &RawValue =
         serde_json::from_slice(body).map_err(|_| Rejection::Invalid("invalid JSON body"))?;
-    let mut parser = Parser::default();
     let mut statements = Vec::new();
     for_each(body, b'[', |_, item| {
         let statement = parser.statement(item)?;
@@ -62,7 +65,8 @@ pub(super) fn read(body: &[u8]) -> Result<Parsed, Rejection> {
 /// One statement without parameters.
 pub(super) fn text(sql: &[u8]) -> Result<Parsed, Rejection> {
     let sql = std::str::from_utf8(sql).map_err(|_| Rejection::Invalid("the SQL is not UTF-8"))?;
-    let memory = Reservation::new(ITEM_BYTES + sql.len()).map_err(Rejection::Memory)?;
+    let memory = Reservation::new(ITEM_BYTES + sql.len())
+        .map_err(|it| Rejection::Memory(it.for_request_of(ITEM_BYTES + 2 * sql.len())))?;
     let statement = BatchStatement {
         sql: sql.into(),
         ..BatchStatement::default()
@@ -73,6 +77,8 @@ pub(super) fn text(sql: &[u8]) -> Result<Parsed, Rejection> {
 
 #[derive(Default)]
 struct Parser {
+    /// The body has a reservation of its own.
+    body_bytes: usize,
     items: usize,
     memory: Reservation,
 }
@@ -88,7 +94,14 @@ impl Parser {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), Rejection> {
-        self.memory.grow(bytes).map_err(Rejection::Memory)
+        self.memory
+            .grow(bytes)
+            .map_err(|it| self.rejection(it, bytes))
+    }
+
+    /// Why the request cannot have `bytes` more.
+    fn rejection(&self, exhausted: Exhausted, bytes: usize) -> Rejection {
+        Rejection::Memory(exhausted.for_request_of(self.body_bytes + self.memory.bytes() + bytes))
     }
 
     fn statement(&mut self, json: &RawValue) -> Result<BatchStatement, Rejection> {
@@ -161,7 +174,8 @@ impl Parser {
         if !content.contains('\\') {
             return Ok(keep(content));
         }
-        let _scratch = Reservation::new(content.len()).map_err(Rejection::Memory)?;
+        let _scratch =
+            Reservation::new(content.len()).map_err(|it| self.rejection(it, content.len()))?;
         let mut parser = serde_json::Deserializer::from_str(quoted);
         parser.deserialize_bytes(Unescaped(keep)).or(Err(INVALID))
     }

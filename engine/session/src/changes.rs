@@ -17,7 +17,7 @@ use ringlite_sql::changes::configuration::Configuration;
 use ringlite_sql::changes::log::ChangeLog;
 use ringlite_sql::changes::tables::{self, Captured, log_error, malformed};
 use ringlite_sql::changes::{ChangeBatch, ChangeCursor, codec};
-use ringlite_sql::memory::{Exhausted, Reservation};
+use ringlite_sql::memory::Reservation;
 use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
@@ -32,7 +32,6 @@ const ROW_BYTES_MAX: u64 = 64 << 20;
 /// A row is in memory up to so many times while it is read: in SQLite, as stored, and decoded,
 /// where an update has each unchanged value twice.
 const MEMORY_FACTOR: u64 = 4;
-const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where a change stream starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,9 +205,10 @@ impl WatchedDatabase {
     }
 
     /// Reserves the memory for reading a row or a batch of this size.
-    fn reserve(&self, bytes: u64) -> std::result::Result<Reservation, Exhausted> {
+    fn reserve(&self, bytes: u64, timeout: Duration) -> Result<Reservation> {
+        let bytes = (MEMORY_FACTOR * bytes.min(ROW_BYTES_MAX)) as usize;
         match self.is_counted {
-            true => Reservation::new((MEMORY_FACTOR * bytes.min(ROW_BYTES_MAX)) as usize),
+            true => Ok(Reservation::wait_for_committed(bytes, timeout)?),
             false => Ok(Reservation::default()),
         }
     }
@@ -222,15 +222,7 @@ impl WatchedDatabase {
                 true => captured.row_bytes_max(reading, "main")?,
                 false => 0,
             };
-            let started = Instant::now();
-            let _memory = loop {
-                match self.reserve(row_bytes) {
-                    Err(_) if started.elapsed() < self.leader_timeout => {
-                        std::thread::sleep(MEMORY_POLL_INTERVAL);
-                    }
-                    reserved => break reserved?,
-                }
-            };
+            let _memory = self.reserve(row_bytes, self.leader_timeout)?;
             captured.copy(reading, "main", &mut log)?;
             log.spill().map_err(log_error)?;
         }
@@ -321,8 +313,9 @@ impl ChangeReader {
     /// The cursor has expired, capture was turned off, the database was dropped, or the node has
     /// stopped or is cut off. With a memory budget: it is used up for now.
     pub fn poll(&mut self, bytes_min: usize) -> Result<Polled<Vec<ChangeBatch>>> {
+        drop(self.take_memory());
         if let Some(copy) = &mut self.copy {
-            self.memory = self.database.reserve(copy.next_bytes())?;
+            self.memory = self.database.reserve(copy.next_bytes(), Duration::ZERO)?;
             let batch = copy.next_batch(self.cursor)?;
             self.copy.take_if(|_| batch.is_last);
             return Ok(Polled::Ready(vec![batch]));
@@ -335,12 +328,17 @@ impl ChangeReader {
                     return Err(foreign_cursor());
                 }
                 reading.batches(origin, self.cursor.batch, bytes_min, |bytes| {
-                    self.memory = self.database.reserve(bytes)?;
+                    // An earlier attempt of this read may have reserved it too.
+                    self.memory = Reservation::default();
+                    self.memory = self.database.reserve(bytes, Duration::ZERO)?;
                     Ok(())
                 })
             });
             Ok((batches?, changed))
         });
+        if read.is_err() {
+            drop(self.take_memory());
+        }
         match read {
             Ok((batches, changed)) => match batches.last().and_then(|last| last.cursor) {
                 Some(cursor) => {

@@ -2,7 +2,9 @@
 //! statements, queued writes, rows and responses, over every protocol. SQLite's heap has a limit of
 //! its own.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ringlite_replica::{BusyReason, Error};
@@ -14,8 +16,12 @@ const SMALL_BYTES_MAX: usize = 1 << 20;
 /// A reservation up to this size is not counted and never fails. It is less than a connection's
 /// buffers, so the limit on connections bounds it.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// How often a thread that waits for memory tries again.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// Whether an [`Overdraft`] exists.
+static IS_OVERDRAWN: AtomicBool = AtomicBool::new(false);
 
 /// Lowers the budget for the rest of the process.
 pub fn limit_budget(bytes: usize) {
@@ -47,6 +53,17 @@ pub enum Exhausted {
     Always,
 }
 
+impl Exhausted {
+    /// The reason for a request that needs `bytes` in all its reservations together.
+    #[must_use]
+    pub fn for_request_of(self, bytes: usize) -> Self {
+        match bytes > large_budget_bytes() {
+            true => Self::Always,
+            false => self,
+        }
+    }
+}
+
 impl From<Exhausted> for Error {
     fn from(exhausted: Exhausted) -> Self {
         match exhausted {
@@ -63,10 +80,30 @@ impl From<Exhausted> for Error {
     }
 }
 
+/// The permission to read one committed row that does not fit into the budget.
+#[derive(Debug)]
+struct Overdraft;
+
+impl Overdraft {
+    fn take() -> Option<Self> {
+        match IS_OVERDRAWN.swap(true, Ordering::Relaxed) {
+            true => None,
+            false => Some(Self),
+        }
+    }
+}
+
+impl Drop for Overdraft {
+    fn drop(&mut self) {
+        IS_OVERDRAWN.store(false, Ordering::Relaxed);
+    }
+}
+
 /// A part of the budget. Dropping it returns the part.
 #[derive(Debug)]
 pub struct Reservation {
     bytes: usize,
+    overdraft: Option<Overdraft>,
     used: &'static AtomicUsize,
 }
 
@@ -74,6 +111,7 @@ impl Default for Reservation {
     fn default() -> Self {
         Self {
             bytes: 0,
+            overdraft: None,
             used: &USED_BYTES,
         }
     }
@@ -85,6 +123,49 @@ impl Reservation {
         let mut reservation = Self::default();
         reservation.resize(bytes)?;
         Ok(reservation)
+    }
+
+    /// Reserves the memory for reading committed data, which must never become unreadable. If that
+    /// would need most of the budget, one reader at a time gets it outside the budget.
+    ///
+    /// # Errors
+    /// Only [`Exhausted::ForNow`].
+    pub fn for_committed(bytes: usize) -> Result<Self, Exhausted> {
+        let mut reservation = Self::default();
+        reservation.resize_for_committed(bytes)?;
+        Ok(reservation)
+    }
+
+    /// Like [`Reservation::for_committed`], but blocks this thread for up to `timeout`.
+    pub fn wait_for_committed(bytes: usize, timeout: Duration) -> Result<Self, Exhausted> {
+        let started = Instant::now();
+        loop {
+            match Self::for_committed(bytes) {
+                Err(_) if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
+                reserved => return reserved,
+            }
+        }
+    }
+
+    /// Changes the size, by the rules of [`Reservation::for_committed`].
+    pub fn resize_for_committed(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        if self.resize(bytes).is_ok() {
+            self.overdraft = None;
+            return Ok(());
+        }
+        if self.overdraft.is_none() && bytes > large_budget_bytes() / 2 {
+            self.overdraft = Some(Overdraft::take().ok_or(Exhausted::ForNow)?);
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                warn!(
+                    "reading a committed row takes {} MiB beyond the memory for requests: store \
+                     smaller rows, or raise --memory",
+                    bytes >> 20
+                );
+            });
+        }
+        self.overdraft.as_ref().ok_or(Exhausted::ForNow)?;
+        self.resize(0)
     }
 
     /// The size of the reservation.
@@ -127,6 +208,7 @@ impl Reservation {
         }
         Self {
             bytes,
+            overdraft: None,
             used: &USED_BYTES,
         }
     }
@@ -172,11 +254,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn one_committed_row_at_a_time_may_exceed_the_budget() {
+        let first = Reservation::for_committed(2 * budget_bytes()).unwrap();
+        let second = || Reservation::for_committed(2 * budget_bytes()).map(drop);
+        assert_eq!(second(), Err(Exhausted::ForNow));
+        assert!(Reservation::new(SMALL_BYTES_MAX).is_ok());
+        drop(first);
+        assert_eq!(second(), Ok(()));
+    }
+
+    #[test]
     fn large_reservations_leave_memory_for_small_ones() {
         static USED: AtomicUsize = AtomicUsize::new(0);
         let reserve = |bytes| {
-            let used = &USED;
-            let mut reservation = Reservation { bytes: 0, used };
+            let mut reservation = Reservation::default();
+            reservation.used = &USED;
             reservation.resize(bytes).map(|()| reservation)
         };
         let error_for = |bytes| reserve(bytes).unwrap_err();

@@ -35,10 +35,10 @@ impl Event {
         let (cursor, mut out) = (batch.cursor, Vec::new());
         let check = async |out: &mut Vec<u8>| (out.len() <= ENCODED_BYTES_MAX).then_some(());
         let content = if block_on(write(&batch, &mut out, check)).is_some() {
-            memory.resize(out.len())?;
+            memory.resize_for_committed(out.len())?;
             Content::Encoded(memory.attach(out))
         } else {
-            memory.resize(batch.memory_bytes())?;
+            memory.resize_for_committed(batch.memory_bytes())?;
             Content::Large(Arc::new((batch, memory)))
         };
         Ok(Self { cursor, content })

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate ringlite_runtime;
 
+mod allocators;
 mod archive;
 mod backup;
 mod certificates;
@@ -91,6 +92,7 @@ enum Command {
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
+    ringlite_runtime::machine::huge_pages::opt_out();
     match run(Arguments::try_parse().unwrap_or_else(|error| exit_with_usage(&without_urls(error))))
     {
         Ok(()) => ExitCode::SUCCESS,

@@ -18,7 +18,7 @@ use signal_hook::iterator::Signals;
 
 use super::options::Options;
 use super::webhook::Webhook;
-use super::{LOCAL_ADDRESS, logging, user};
+use super::{LOCAL_ADDRESS, allocators, logging, user};
 
 /// Run a node: standalone, or in a cluster that it bootstraps, joins or discovers
 ///
@@ -81,6 +81,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let (data, webhook) = (settings.data.clone(), Webhook::new(&settings.webhook)?);
+    if settings.shard.memory_bytes.is_some() {
+        allocators::return_memory_promptly();
+    }
     let node = NodeBuilder::from_settings(settings).start()?;
     if let Some(address) = node.listens_at() {
         info!("listening on {address}");

@@ -1,6 +1,6 @@
 //! Rows and events, in rqlite's JSON.
 
-use std::io::{self, Write as _};
+use std::io::{self, BufRead, Write};
 use std::rc::Rc;
 
 use data_encoding::BASE64;
@@ -42,8 +42,11 @@ pub(super) struct Event<'a> {
 pub(super) fn put_json(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Blob(blob) => {
+            let (start, bytes) = (out.len() + 1, BASE64.encode_len(blob.len()));
+            out.reserve(bytes + 2);
             out.push(b'"');
-            out.extend(BASE64.encode(blob).as_bytes());
+            out.resize(start + bytes, 0);
+            BASE64.encode_mut(blob, &mut out[start..]);
             out.push(b'"');
         }
         // Go writes 2.0 as 2, so a receiver may decode it as an integer.
@@ -113,7 +116,7 @@ impl Row {
 impl Event<'_> {
     /// Appends one line with three parts, which tabs separate: the fields that name the event, the
     /// key, and the fields with the rows.
-    pub(super) fn put_line(&self, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn put_line(&self, out: &mut impl Write) -> io::Result<()> {
         let operation = match (self.old, self.new) {
             (None, _) => "INSERT",
             (_, None) => "DELETE",
@@ -125,10 +128,10 @@ impl Event<'_> {
                 write!(out, r#","{name}":{rowid}"#)?;
             }
         }
-        out.push(b'\t');
+        out.write_all(b"\t")?;
         let key = self.old.or(self.new).map(Row::key_fields);
         put_object(out, key.into_iter().flatten())?;
-        out.push(b'\t');
+        out.write_all(b"\t")?;
         for (name, row) in [("before", self.old), ("after", self.new)] {
             if let Some(row) = row {
                 write!(out, r#","{name}":"#)?;
@@ -139,34 +142,52 @@ impl Event<'_> {
     }
 }
 
-fn parts(line: &[u8]) -> [&[u8]; 3] {
-    let mut parts = line.trim_ascii_end().splitn(3, |byte| *byte == b'\t');
-    [(); 3].map(|()| parts.next().unwrap_or_default())
+/// Copies the next part of a line without its `end`, in pieces, since it may hold large rows.
+fn copy_part(line: &mut impl BufRead, end: u8, out: &mut impl Write) -> io::Result<()> {
+    loop {
+        let buffer = line.fill_buf()?;
+        let found = memchr::memchr(end, buffer);
+        if buffer.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let bytes = found.unwrap_or(buffer.len());
+        out.write_all(&buffer[..bytes])?;
+        line.consume(bytes + usize::from(found.is_some()));
+        if found.is_some() {
+            return Ok(());
+        }
+    }
 }
 
-/// Writes the event of a line from [`Event::put_line`].
-pub(super) fn put_event(out: &mut impl io::Write, line: &[u8]) -> io::Result<()> {
-    let [names, _, rows] = parts(line);
-    ([b"{", names, rows, b"}"].iter()).try_for_each(|part| out.write_all(part))
+/// Reads a line from [`Event::put_line`], and writes its event.
+pub(super) fn put_event(out: &mut impl Write, line: &mut impl BufRead) -> io::Result<()> {
+    out.write_all(b"{")?;
+    copy_part(line, b'\t', out)?;
+    copy_part(line, b'\t', &mut io::sink())?;
+    copy_part(line, b'\n', out)?;
+    out.write_all(b"}")
 }
 
 /// Writes it with an error and its key instead of its rows.
-pub(super) fn put_without_rows(out: &mut impl io::Write, line: &[u8]) -> io::Result<()> {
-    let [names, key, _] = parts(line);
-    let error = br#","error":"the receiver has rejected this row as too large"}"#;
-    ([b"{", names, br#","key":"#, key, error].iter()).try_for_each(|part| out.write_all(part))
+pub(super) fn put_without_rows(out: &mut impl Write, line: &mut impl BufRead) -> io::Result<()> {
+    out.write_all(b"{")?;
+    copy_part(line, b'\t', out)?;
+    out.write_all(br#","key":"#)?;
+    copy_part(line, b'\t', out)?;
+    copy_part(line, b'\n', &mut io::sink())?;
+    out.write_all(br#","error":"the receiver has rejected this row as too large"}"#)
 }
 
 fn put_object<'a>(
-    out: &mut Vec<u8>,
+    out: &mut impl Write,
     fields: impl Iterator<Item = (&'a String, &'a [u8])>,
 ) -> io::Result<()> {
-    out.push(b'{');
+    out.write_all(b"{")?;
     for (index, (column, value)) in fields.enumerate() {
-        out.extend((index > 0).then_some(b','));
+        out.write_all(if index > 0 { b"," } else { b"" })?;
         serde_json::to_writer(&mut *out, column)?;
-        out.push(b':');
-        out.extend(value);
+        out.write_all(b":")?;
+        out.write_all(value)?;
     }
     out.write_all(b"}")
 }

@@ -3,7 +3,7 @@
 //! A transaction that has to be split becomes one item for each event. Its cursors then do not
 //! depend on how the items are grouped, so a receiver recognises them after a failover.
 
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write};
+use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -104,10 +104,10 @@ impl<'a> Outbox<'a> {
             self.open.is_split = true;
             self.flush()?;
         }
-        let mut line = Vec::new();
+        let mut line = BufWriter::new(&mut self.spool);
         event.put_line(&mut line)?;
-        self.open.lines.end += line.len() as u64;
-        Ok(self.spool.write_all(&line)?)
+        self.open.lines.end = line.stream_position()?;
+        Ok(())
     }
 
     /// Ends the open transaction. One without events is omitted.
@@ -140,14 +140,13 @@ impl<'a> Outbox<'a> {
         let start = commits[0].lines.start;
         let fits = |it: &&Commit| !it.is_split && it.lines.end - start <= self.bytes_max;
         let count = commits.iter().take_while(fits).count().max(1);
-        let (mut body, mut line) = (self.begin_body()?, Vec::new());
+        let mut body = self.begin_body()?;
         for (number, commit) in commits[..count].iter().enumerate() {
             commit.header.put(&mut body, number == 0)?;
             let (mut lines, mut separator) = (self.lines(&commit.lines)?, "");
-            while lines.read_until(b'\n', &mut line)? > 0 {
+            while lines.limit() > 0 {
                 body.write_all(std::mem::replace(&mut separator, ",").as_bytes())?;
-                put_event(&mut body, &line)?;
-                line.clear();
+                put_event(&mut body, &mut lines)?;
             }
             put_cursor(&mut body, commit.cursor.as_deref().unwrap_or_default())?;
         }
@@ -189,34 +188,32 @@ impl<'a> Outbox<'a> {
         omits_rows: bool,
     ) -> io::Result<u64> {
         let bytes_max = self.bytes_max.min(PART_BYTES_MAX);
+        let directory = self.directory.clone();
         let (mut lines, mut bytes) = (self.lines(&commit.lines)?, 0);
-        let (mut line, mut item) = (Vec::new(), Vec::new());
-        while lines.read_until(b'\n', &mut line)? > 0 {
-            let end = commit.lines.start + line.len() as u64;
-            let part = || format!("{}.{}", commit.header.first_cursor, commit.events_sent + 1);
-            let last = commit.cursor.clone().filter(|_| end == commit.lines.end);
+        while lines.limit() > 0 {
+            let mut item = tempfile::spooled_tempfile_in(MEMORY_BYTES_MAX, &directory);
             commit.header.put(&mut item, bytes == 0)?;
             match omits_rows {
-                true => put_without_rows(&mut item, &line)?,
-                false => put_event(&mut item, &line)?,
+                true => put_without_rows(&mut item, &mut lines)?,
+                false => put_event(&mut item, &mut lines)?,
             }
+            let end = commit.lines.end - lines.limit();
+            let part = || format!("{}.{}", commit.header.first_cursor, commit.events_sent + 1);
+            let last = commit.cursor.clone().filter(|_| end == commit.lines.end);
             put_cursor(&mut item, &last.unwrap_or_else(part))?;
-            if bytes > 0 && (omits_rows || bytes + item.len() as u64 > bytes_max) {
+            if bytes > 0 && (omits_rows || bytes + item.stream_position()? > bytes_max) {
                 break;
             }
-            body.write_all(&item)?;
-            bytes += item.len() as u64;
+            item.rewind()?;
+            bytes += io::copy(&mut item, body)?;
             (commit.lines.start, commit.events_sent) = (end, commit.events_sent + 1);
-            line.clear();
-            item.clear();
         }
         Ok(bytes)
     }
 
-    fn lines(&mut self, range: &Range<u64>) -> io::Result<impl io::BufRead + '_> {
+    fn lines(&mut self, range: &Range<u64>) -> io::Result<io::Take<impl io::BufRead + '_>> {
         self.spool.seek(SeekFrom::Start(range.start))?;
-        let part = (&mut self.spool).take(range.end - range.start);
-        Ok(BufReader::new(part))
+        Ok(BufReader::new(&mut self.spool).take(range.end - range.start))
     }
 
     fn temporary_file(&self) -> SpooledTempFile {

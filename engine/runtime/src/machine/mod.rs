@@ -2,6 +2,7 @@
 
 pub mod awake;
 pub mod cores;
+pub mod huge_pages;
 pub mod memory_limit;
 pub mod priority;
 pub mod probe;

@@ -131,6 +131,19 @@ impl Sql {
         Some(self.finish(request, finished, &run.databases))
     }
 
+    /// Gives a session a connection that no application code has used directly.
+    fn open_for_lending(&mut self, id: SessionId) -> Result<(), Error> {
+        self.wake(id)?;
+        if let Some(Some(old)) = self.sessions.get(&id)
+            && old.was_exposed()
+            && let Outcome::Failed(error) =
+                self.connect(id, old.database_id, SessionOptions::HANDLE)
+        {
+            return Err(error);
+        }
+        Ok(())
+    }
+
     /// Lends a connection for a session, and returns the commits in its databases so far. The error
     /// is the result of a request that has ended without a connection.
     pub fn lend(
@@ -149,20 +162,17 @@ impl Sql {
             })
         };
         let lock_wait = std::mem::take(&mut self.lock_wait);
-        if let Some(Some(old)) = self.sessions.get(&request.session)
-            && old.was_exposed()
-            && let outcome @ Outcome::Failed(_) =
-                self.connect(request.session, old.database_id, SessionOptions::HANDLE)
-        {
-            return Err(ended(outcome, ConnectionState::default()));
+        if let Err(error) = self.open_for_lending(request.session) {
+            return Err(ended(Outcome::Failed(error), ConnectionState::default()));
         }
         let Some(slot) = self.sessions.get_mut(&request.session) else {
             let outcome = Outcome::Failed(Error::NoDatabaseOpened);
             return Err(ended(outcome, ConnectionState::default()));
         };
-        let Some(session) = slot.take() else {
+        let Some(mut session) = slot.take() else {
             unreachable!("a session runs one request at a time")
         };
+        session.waits_for_lock = may_write == MayWrite::No;
         if may_write == MayWrite::No {
             let state = session.connection_state();
             *slot = Some(session);

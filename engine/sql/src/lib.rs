@@ -22,6 +22,7 @@ mod counts;
 mod databases;
 pub mod direct;
 pub mod functions;
+mod idle;
 mod joint_commit;
 mod large;
 mod last_error;
@@ -57,7 +58,7 @@ use std::time::{Duration, Instant};
 pub use access::Access;
 use direct::Direct;
 use large::Large;
-pub use limits::{limit_heap, remove_default_heap_limit};
+pub use limits::{HeapUse, limit_heap, remove_default_heap_limit};
 pub use long_work::{Cancelled, LongWrite};
 pub use pinned_pages::{Hashing, PinnedPages};
 use restore::RestoreFile;
@@ -78,8 +79,8 @@ pub use run::{Paused, Resumed, Returned};
 use schemas::SessionDatabase;
 pub use scouts::WaitingWrite;
 pub use session::ExpectedParameters;
-use session::SqlSession;
 pub use session::managed_transaction_error;
+use session::{SqlSession, SuspendedSession};
 use settings::{Environment, Settings};
 pub use verb::Verb;
 pub use watch::RunLimits;
@@ -141,6 +142,8 @@ pub struct Sql {
     restores: HashMap<RestoreId, RestoreFile>,
     /// `None` while the session runs, on any thread.
     sessions: HashMap<SessionId, Option<Box<SqlSession>>>,
+    /// The other sessions, which are [`idle`] and have no connection.
+    suspended: HashMap<SessionId, Box<SuspendedSession>>,
     writers: Writers,
     /// Sessions then run only on workers. They do not use the shared writer, because an extension
     /// may keep state for each connection.
@@ -185,6 +188,7 @@ impl Sql {
             replayed_up_to: LogIndex::ZERO,
             databases: HashMap::new(),
             sessions: HashMap::new(),
+            suspended: HashMap::new(),
             writers: Writers::default(),
             has_extensions,
             restores: HashMap::new(),
@@ -318,6 +322,9 @@ impl Sql {
             })
         };
         let lock_wait = std::mem::take(&mut self.lock_wait);
+        if let Err(error) = self.wake(request.session) {
+            return Err(ended(Outcome::Failed(error)));
+        }
         if let Work::Connect { database, options } = work {
             return Err(ended(self.connect(request.session, database, options)));
         }
@@ -353,27 +360,28 @@ impl Sql {
     }
 
     fn connect(&mut self, id: SessionId, database: DatabaseId, options: SessionOptions) -> Outcome {
-        let connected = self.database(database).and_then(|handle| {
-            let (check_steps, directory) = (self.limits.check_steps, self.vacuum_directory.clone());
-            let mut session = SqlSession::connect(
-                database,
-                handle,
-                options,
-                check_steps,
-                directory,
-                self.place,
-            )?;
-            session.set_environment(&self.environment).map(|()| session)
-        });
-        match connected {
+        match self.open_session(database, options) {
             Ok(mut session) => {
                 session.user = Some(self.writers.join(database));
                 session.run_for(Access::of(&self.users, options.account));
-                self.sessions.insert(id, Some(Box::new(session)));
+                self.sessions.insert(id, Some(session));
                 Outcome::Reply(Reply::Opened)
             }
             Err(error) => Outcome::Failed(error),
         }
+    }
+
+    fn open_session(
+        &self,
+        id: DatabaseId,
+        options: SessionOptions,
+    ) -> Result<Box<SqlSession>, Error> {
+        let (database, check_steps) = (self.database(id)?, self.limits.check_steps);
+        let directory = self.vacuum_directory.clone();
+        let mut session =
+            SqlSession::connect(id, database, options, check_steps, directory, self.place)?;
+        session.set_environment(&self.environment)?;
+        Ok(Box::new(session))
     }
 
     /// The shared writer of a database, unless it is in use.
@@ -563,8 +571,11 @@ impl Sql {
         }
         let slot = self.sessions.get_mut(&request.session);
         let has_leftovers = std::mem::take(&mut session.was_borrowed) && !session.is_shareable();
+        session.cached_since = Some(begun);
+        session.waits_for_lock = matches!(outcome, Outcome::NeedsWriteLock(_));
         if session.is_writer {
             if let Some(Some(requester)) = slot {
+                (requester.cached_since, requester.waits_for_lock) = (Some(begun), false);
                 requester.note_delegated(session.session_counts());
             }
             // State that the application's transaction has left there would affect other sessions.
@@ -585,6 +596,10 @@ impl Sql {
 
     /// Whether a session may differ from a new one. True for a running session.
     pub fn has_state(&self, session: SessionId) -> bool {
+        if let Some(suspended) = self.suspended.get(&session) {
+            let default = self.environment.foreign_keys.get();
+            return !suspended.settings.iter().all(|it| it.is_initial(default));
+        }
         let session = self.sessions.get(&session);
         session.is_some_and(|session| session.as_ref().is_none_or(|session| !session.is_as_new()))
     }
@@ -631,6 +646,7 @@ impl Sql {
             run.stopper.abandon();
         }
         self.sessions.remove(&session);
+        self.suspended.remove(&session);
         self.writers.forget_unused();
     }
 }

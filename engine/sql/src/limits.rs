@@ -1,6 +1,7 @@
 //! Resource limits for statements. `docs/reference/sql.md` lists them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ffi::{c_int, c_void};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use ringlite_runtime::machine::memory_limit;
 use rusqlite::limits::Limit;
@@ -46,6 +47,37 @@ const HEAP_SOFT_DIVISOR: i64 = 4;
 const HEAP_BYTES_MAX: i64 = 1 << 30;
 
 static HAS_DEFAULT_HEAP_LIMIT: AtomicBool = AtomicBool::new(true);
+/// The hard limit that is in effect. Asking SQLite would initialise it.
+static HEAP_BYTES: AtomicI64 = AtomicI64::new(HEAP_BYTES_MAX);
+
+/// How much of its limit SQLite's heap takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeapUse {
+    /// Up to a quarter.
+    Low,
+    /// Page caches no longer grow. Under load that is normal.
+    Filling,
+    /// More than half, so that running statements may need the memory of idle connections.
+    High,
+}
+
+impl HeapUse {
+    /// That of this process at the moment.
+    pub fn now() -> Self {
+        // SAFETY: this may be called at any time and from any thread.
+        let used = unsafe { ffi::sqlite3_memory_used() };
+        match HEAP_BYTES.load(Ordering::Relaxed) {
+            limit if used > limit / 2 => Self::High,
+            limit if used > limit / HEAP_SOFT_DIVISOR => Self::Filling,
+            _ => Self::Low,
+        }
+    }
+}
+
+/// The largest page cache that one session may request. It is also the memory of its sorts.
+pub(super) fn cache_bytes_max() -> u64 {
+    (HEAP_BYTES.load(Ordering::Relaxed).cast_unsigned() / 4).min(64 << 20)
+}
 
 /// Limits SQLite's memory only if the process has a memory limit. Call it before a node starts.
 pub fn remove_default_heap_limit() {
@@ -54,6 +86,7 @@ pub fn remove_default_heap_limit() {
 
 /// Lowers the limit of SQLite's memory for the rest of the process.
 pub fn limit_heap(bytes: usize) {
+    allocate_sparingly();
     bound_heap();
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     // SAFETY: as in `bound_heap`, after which neither limit is 0.
@@ -61,6 +94,19 @@ pub fn limit_heap(bytes: usize) {
         ffi::sqlite3_hard_heap_limit64(bytes.min(ffi::sqlite3_hard_heap_limit64(-1)));
         let soft = bytes / HEAP_SOFT_DIVISOR;
         ffi::sqlite3_soft_heap_limit64(soft.min(ffi::sqlite3_soft_heap_limit64(-1)));
+    }
+    HEAP_BYTES.fetch_min(bytes, Ordering::Relaxed);
+}
+
+/// Makes sorts spill above the soft limit, which SQLite checks only if it allocates their rows one
+/// by one (`sqlite3VdbeSorterWrite`). Also stops each connection from allocating 20 pages at once.
+fn allocate_sparingly() {
+    let (none, zero, on): (_, c_int, c_int) = (std::ptr::null_mut::<c_void>(), 0, 1);
+    // SAFETY: the arguments have the documented types. Once SQLite is initialised, the calls fail
+    // and change nothing.
+    unsafe {
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_SMALL_MALLOC, on);
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_PAGECACHE, none, zero, zero);
     }
 }
 
@@ -87,6 +133,7 @@ pub(super) fn bound_heap() {
         if ffi::sqlite3_hard_heap_limit64(-1) == 0 {
             ffi::sqlite3_hard_heap_limit64(heap_bytes);
         }
+        HEAP_BYTES.store(ffi::sqlite3_hard_heap_limit64(-1), Ordering::Relaxed);
         // Setting a hard limit also sets an equal soft one.
         let soft = ffi::sqlite3_soft_heap_limit64(-1);
         if soft == 0 || soft == heap_bytes {

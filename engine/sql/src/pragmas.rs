@@ -8,10 +8,8 @@
 //! documented effect is rejected with the reason.
 
 use crate::changes::configuration::{Command, DELIVERED};
+use crate::limits::cache_bytes_max;
 use crate::users::Permissions;
-
-/// The largest page cache that one session may request.
-const CACHE_BYTES_MAX: u64 = 64 << 20;
 
 /// The decision on a PRAGMA.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +32,7 @@ enum Rule {
     Only(&'static [&'static str], &'static str),
     /// Rejected in any form.
     Never(&'static str),
-    /// Setting is allowed within [`CACHE_BYTES_MAX`], and a hint beyond it.
+    /// Setting is allowed within [`cache_bytes_max`], and a hint beyond it.
     CacheSize,
     /// Setting it to its current value is allowed.
     PageSize,
@@ -183,7 +181,7 @@ pub(super) fn verdict(name: &str, value: Option<&str>, page_bytes: u32) -> Pragm
             }
         }
         (Some(Rule::CacheSize), Some(value)) => match cache_bytes(value, page_bytes) {
-            Some(bytes) if bytes <= CACHE_BYTES_MAX => PragmaVerdict::Allowed,
+            Some(bytes) if bytes <= cache_bytes_max() => PragmaVerdict::Allowed,
             Some(_) => PragmaVerdict::Ignored,
             None => rejected(&format!("{value:?} is not an integer")),
         },

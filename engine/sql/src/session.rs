@@ -7,7 +7,8 @@
 //! - `execution.rs` and `batch.rs`, for single statements, scripts, queries and batches;
 //! - `first_step.rs`, through which every statement of a client starts;
 //! - `exclusive.rs`, for threads that have the session to themselves;
-//! - `shared_writer.rs`, for writes on the connection that all sessions share.
+//! - `shared_writer.rs`, for writes on the connection that all sessions share;
+//! - `suspension.rs`, for idle sessions without a connection.
 
 mod adoption;
 mod attached;
@@ -33,9 +34,11 @@ mod replay;
 mod savepoint;
 mod shared_writer;
 mod statement_cache;
+mod suspension;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use attached::Attachments;
 use change_capture::ChangeCapture;
@@ -56,6 +59,7 @@ use ringlite_replica::{
 use ringlite_vfs::Database;
 use rusqlite::ffi;
 use statement_cache::Statements;
+pub(super) use suspension::SuspendedSession;
 
 use super::access::Access;
 use super::authorizer::Policy;
@@ -102,6 +106,10 @@ pub(super) struct SqlSession {
     /// Whether an application thread was the last to use it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
+    /// Whether its last run has ended to wait for the write lock.
+    pub(super) waits_for_lock: bool,
+    /// The time of its last use, unless it has dropped its caches since.
+    pub(super) cached_since: Option<Instant>,
     /// Keeps the database's shared writer open.
     pub(super) user: Option<User>,
     /// The account for which it runs. `None` for the node itself.
@@ -159,6 +167,8 @@ impl SqlSession {
             is_writer: false,
             was_borrowed: false,
             was_exposed: false,
+            waits_for_lock: false,
+            cached_since: Some(Instant::now()),
             user: None,
             access: None,
             permissions: PermissionChecks::default(),

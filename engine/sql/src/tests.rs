@@ -1,5 +1,6 @@
 mod changes;
 mod extensions;
+mod idle;
 mod interrupts;
 mod read_validation;
 mod schema;

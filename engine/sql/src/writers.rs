@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use ringlite_replica::DatabaseId;
 
@@ -76,6 +77,18 @@ impl Writers {
             && std::ptr::eq(writer.stopper.as_ptr(), Arc::as_ptr(session.stopper()))
         {
             writer.session = Some(session);
+        }
+    }
+
+    /// The writers that are open and not in use, with the time of their last use.
+    pub(super) fn idle(&self) -> impl Iterator<Item = (Instant, DatabaseId)> {
+        (self.0.iter()).filter_map(|(id, it)| Some((it.session.as_ref()?.cached_since?, *id)))
+    }
+
+    /// Closes an idle writer until the next write.
+    pub(super) fn close(&mut self, id: DatabaseId) {
+        if let Some(writer) = self.0.get_mut(&id) {
+            (writer.session, writer.scout) = (None, None);
         }
     }
 

@@ -7,6 +7,9 @@ use super::random::Random;
 use super::settings::{Mode, Settings};
 use super::tally::Kind;
 
+/// In units of time.
+const MEMORY_SHORTAGE_INTERVAL: u64 = 101;
+
 /// How many of a thousand reads fail of the file of a large transaction, which then fails half-way.
 const FRAMES_LOST_PER_MILLE: u64 = 30;
 
@@ -113,6 +116,7 @@ impl Cluster {
             }
             let health = &mut self.nodes[at].disk.health;
             health.is_full &= now < health.full_until;
+            self.run_short_of_memory(at);
         }
         self.end_the_doomed();
         if size > 1 && self.random.rarely(self.faults.reset) {
@@ -134,6 +138,16 @@ impl Cluster {
             self.tally.add(Kind::FileRot, u64::from(rotten));
         }
         self.strike_disk(at);
+    }
+
+    /// Idle sessions lose their connections. It draws no random number, since nothing may change.
+    fn run_short_of_memory(&mut self, at: usize) {
+        if let Some(process) = &mut self.nodes[at].process
+            && self.now.is_multiple_of(MEMORY_SHORTAGE_INTERVAL)
+        {
+            let suspended = process.databases.sql.release_idle_connections();
+            self.tally.add(Kind::SessionSuspended, suspended as u64);
+        }
     }
 
     fn strike_what_is_down(&mut self, at: usize) {

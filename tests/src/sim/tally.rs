@@ -104,6 +104,7 @@ kinds! {
     SessionCommitted "transactions committed through the client machine",
     RestRejected "statements rejected after their transaction's rollback",
     BorrowedConnection "transactions in threads of the program",
+    SessionSuspended "idle sessions whose connections were closed",
     ReadInThread "reads in threads of the program",
     ReadBesideStandstill "of these, while the core stood still",
     FollowerRead "reads on another node, after it caught up",

@@ -1,5 +1,6 @@
 //! `--memory` on real nodes.
 
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -162,6 +163,62 @@ fn large_work_stays_within_the_setting() {
 #[ignore = "it takes minutes, and 30 GB of disk space"]
 fn two_gigabytes_stay_within_the_setting() {
     assert!(peak_of_large_work("96MiB", 2_000_000_000, 500) < 96);
+}
+
+fn small_node(directory: &Path) -> Nodes {
+    let nodes = Nodes::start(PROGRAM, directory, &["--memory", "48MiB"]);
+    let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)";
+    connect(&nodes.addresses()).execute(create, &[]).unwrap();
+    nodes
+}
+
+/// Open at the same time, their connections would exceed SQLite's heap.
+#[test]
+fn idle_sessions_make_room_and_keep_their_state() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let insert = |id| {
+        let mut client = connect(&nodes.addresses());
+        client
+            .execute("INSERT INTO t VALUES (?, 0)", &[Value::Integer(id)])
+            .unwrap();
+        (id, client)
+    };
+    let mut clients = Vec::from_iter((0..400).map(insert));
+    for (id, client) in &mut clients {
+        let found = client.query(
+            "SELECT last_insert_rowid(), length(randomblob(300000))",
+            &[],
+        );
+        assert_eq!(found.unwrap().rows[0][0], Value::Integer(*id));
+    }
+}
+
+#[test]
+fn concurrent_sorts_spill_whatever_their_cache_size() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let fill = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000) \
+                INSERT INTO t SELECT i, randomblob(1000) FROM n";
+    connect(&nodes.addresses()).execute(fill, &[]).unwrap();
+    let sort = || {
+        let mut client = connect(&nodes.addresses());
+        client.execute("PRAGMA cache_size = -4000", &[]).unwrap();
+        let groups = "SELECT count(*) FROM (SELECT 1 FROM t GROUP BY substr(data, 2))";
+        assert_eq!(
+            client.query(groups, &[]).unwrap().rows,
+            [[Value::Integer(5000)]]
+        );
+    };
+    std::thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(sort))));
+}
+
+#[test]
+fn the_command_opts_out_of_huge_pages() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let status = std::fs::read_to_string(format!("/proc/{}/status", nodes.process_of(0)));
+    assert!(status.unwrap().contains("THP_enabled:\t0"));
 }
 
 #[test]

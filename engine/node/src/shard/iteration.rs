@@ -107,6 +107,8 @@ impl Shard {
             (self.health).update(&self.replica, &self.peers, &self.shards);
             self.snapshot_receiver.tick();
             self.readers.expire_waiting();
+            self.readers.trim_idle_connections();
+            self.sql.borrow_mut().trim_idle_connections();
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);
             self.paused_runs.tick();

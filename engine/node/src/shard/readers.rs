@@ -37,7 +37,7 @@ use ringlite_sql::direct::Direct;
 use ringlite_sql::memory::Reservation;
 use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
 use ringlite_sql::settings::Environment;
-use ringlite_sql::{Access, RunLimits};
+use ringlite_sql::{Access, HeapUse, RunLimits};
 
 /// The idle connections that are kept for each database.
 const READERS_KEPT: usize = 16;
@@ -164,9 +164,9 @@ impl ReadDatabase {
     }
 
     fn put_back(&self, reader: SharedReader) {
-        let is_as_new = reader.reader.is_as_new();
+        let is_worth_keeping = reader.reader.is_as_new() && HeapUse::now() != HeapUse::High;
         let mut idle = lock(&self.idle);
-        if idle.len() < READERS_KEPT && is_as_new {
+        if idle.len() < READERS_KEPT && is_worth_keeping {
             idle.push(reader);
         }
     }
@@ -339,6 +339,17 @@ impl Readers {
     /// Fails the reads that have waited too long. Called at each tick.
     pub(crate) fn expire_waiting(&self) {
         self.keep_waiting(|waiting| Instant::now() < waiting.deadline);
+    }
+
+    /// Closes the idle connections if SQLite's heap is short. Called at each tick.
+    pub(crate) fn trim_idle_connections(&self) {
+        if HeapUse::now() == HeapUse::High {
+            let databases = lock(&self.databases);
+            // An extension's code must not run on the event loop.
+            let plain = databases.values().filter(|it| !it.handle.has_extensions());
+            let idle = Vec::from_iter(plain.flat_map(|it| std::mem::take(&mut *lock(&it.idle))));
+            drop((databases, idle));
+        }
     }
 
     fn keep_waiting(&self, keeps: impl FnMut(&WaitingRead) -> bool) {

@@ -37,6 +37,12 @@ impl SqlSession {
         taken.inspect_err(|_| self.reads.note_compile_error())
     }
 
+    /// Takes a prepared statement out to run it. It is compiled again if only its text was kept.
+    fn take_prepared(&mut self, id: StatementId) -> Result<Ready, Error> {
+        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
+        self.statements.take_prepared(id, compile)
+    }
+
     /// Resets a statement that has finished or failed, and returns it to the cache.
     pub(super) fn put_back(&mut self, mut statement: Statement, home: Home) {
         // The last step has already reported any error.
@@ -52,8 +58,7 @@ impl SqlSession {
                 parameters,
             } => {
                 let ran = self
-                    .statements
-                    .take_prepared(&self.connection, id)
+                    .take_prepared(id)
                     .map_err(Stop::Failed)
                     .and_then(|ready| self.execute_one(ready, &parameters));
                 self.executed(ran, || Source::Prepared {
@@ -185,11 +190,7 @@ impl SqlSession {
             Source::Prepared {
                 statement,
                 parameters,
-            } => (
-                self.statements
-                    .take_prepared(&self.connection, *statement)?,
-                parameters,
-            ),
+            } => (self.take_prepared(*statement)?, parameters),
             Source::Text {
                 sql, parameters, ..
             } => {

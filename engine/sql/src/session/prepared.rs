@@ -143,10 +143,18 @@ impl PreparedStatements {
             })
             .collect();
         used.sort_unstable();
-        let newest_half = used[used.len() / 2];
+        self.evict_before(used[used.len() / 2]);
+    }
+
+    pub(super) fn has_compiled(&self) -> bool {
+        self.compiled > 0
+    }
+
+    /// Replaces the statements that were last used before `oldest_kept` with their texts.
+    pub(super) fn evict_before(&mut self, oldest_kept: u64) {
         for slot in &mut self.slots {
             if let Slot::Compiled(prepared) = slot
-                && (prepared.used < newest_half || prepared.bytes > COMPILED_BYTES_MAX)
+                && (prepared.used < oldest_kept || prepared.bytes > COMPILED_BYTES_MAX)
                 && let Some(text) = prepared.statement.text()
             {
                 self.compiled -= 1;

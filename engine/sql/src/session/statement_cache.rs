@@ -124,6 +124,17 @@ impl Statements {
         self.texts = StatementCache::new(SHARED_CACHE_STATEMENTS);
     }
 
+    /// Empties the cache, and keeps only the texts of the prepared statements.
+    pub(super) fn drop_compiled(&mut self) {
+        self.texts = StatementCache::new(self.texts.statements_max);
+        self.prepared.evict_before(u64::MAX);
+    }
+
+    /// Whether any of them belongs to the connection.
+    pub(super) fn has_compiled(&self) -> bool {
+        !self.texts.kept.is_empty() || self.prepared.has_compiled()
+    }
+
     /// Prepares a statement for the client.
     pub(super) fn prepare(
         &mut self,
@@ -158,14 +169,10 @@ impl Statements {
 
     pub(super) fn take_prepared(
         &mut self,
-        connection: &SessionConnection,
         id: StatementId,
+        compile: impl FnOnce(&str) -> Compilation,
     ) -> Result<Ready, Error> {
-        let connection = connection.sqlite();
-        let compile = |text: &str| {
-            let (statement, _) = Statement::prepare(connection, text)?;
-            statement.ok_or_else(empty_statement)
-        };
+        let compile = |text: &str| compile(text)?.0.ok_or_else(empty_statement);
         Ok(Ready {
             statement: self.prepared.take(id, compile)?,
             home: Home::Prepared(id),

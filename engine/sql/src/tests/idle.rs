@@ -1,0 +1,53 @@
+//! A session does not notice that its connection was closed while it was idle.
+
+use super::*;
+
+fn value(sql: &mut Sql, statement: &str) -> Value {
+    match query(sql, statement, 999) {
+        Outcome::Reply(Reply::Rows(batch)) => batch.rows[0][0].clone(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_suspended_session_keeps_its_counts_settings_and_statements() {
+    let (_directory, mut sql) = two_sessions();
+    execute(&mut sql, "INSERT INTO t (id, a) VALUES (7, 'x'), (8, 'y')");
+    prepare(&mut sql, 0);
+    let before = (counts(&mut sql, SESSION), run_prepared(&mut sql, 0));
+    execute(
+        &mut sql,
+        "PRAGMA case_sensitive_like = ON; PRAGMA foreign_keys = OFF",
+    );
+    assert_eq!(sql.release_idle_connections(), 2);
+    assert!(sql.has_state(SESSION) && !sql.has_state(OTHER));
+
+    assert_eq!(counts(&mut sql, SESSION), before.0);
+    let rows = run_prepared(&mut sql, 0);
+    assert_eq!(format!("{rows:?}"), format!("{:?}", before.1));
+    assert_eq!(value(&mut sql, "SELECT 'a' LIKE 'A'"), Value::Integer(0));
+    execute(&mut sql, "INSERT INTO t (b) VALUES (99)");
+    assert_eq!(count(&mut sql, "t"), Value::Integer(3));
+}
+
+#[test]
+fn a_session_with_state_in_its_connection_stays_open() {
+    for (state, probe) in [
+        ("CREATE TEMP TABLE own AS SELECT 1", "own"),
+        ("BEGIN; INSERT INTO log VALUES (1)", "log"),
+    ] {
+        let (_directory, mut sql) = two_sessions();
+        execute(&mut sql, state);
+        assert_eq!(sql.release_idle_connections(), 1, "{state}");
+        assert_eq!(count(&mut sql, probe), Value::Integer(1));
+    }
+}
+
+#[test]
+fn a_closed_session_is_not_resumed() {
+    let (_directory, mut sql) = connected();
+    assert_eq!(sql.release_idle_connections(), 1);
+    sql.close_session(SESSION);
+    let outcome = execute(&mut sql, "CREATE TABLE t (a)");
+    assert!(matches!(outcome, Outcome::Failed(Error::NoDatabaseOpened)));
+}

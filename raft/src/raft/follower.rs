@@ -56,6 +56,10 @@ impl Raft {
             self.dropped += 1;
             return;
         }
+        // A leader's window bounds what waits for the disk, but each new leader has a new window.
+        if self.disk_stalled() && self.has_window_of_undurable_entries() {
+            return;
+        }
         if commit > self.io.durable() && self.debt.is_none() {
             self.committed_by_others = self.committed_by_others.max(commit);
         }
@@ -93,6 +97,12 @@ impl Raft {
                 self.contradicted_by = Some(from);
             }
         }
+    }
+
+    fn has_window_of_undurable_entries(&self) -> bool {
+        let indexes = (self.io.durable().next().0..=self.log.last().0).map(LogIndex);
+        let entries = indexes.filter_map(|index| self.log.entry(index));
+        entries.map(log::entry_bytes).sum::<usize>() >= self.config.window_bytes_max
     }
 
     /// A leader whose log conflicts with entries that this node knows to be committed. That is

@@ -133,6 +133,7 @@ impl Cluster {
                     "lease" => config.lease_ticks = value as u32,
                     // One entry per message.
                     "append" => config.append_bytes_max = value as usize,
+                    "window" => config.window_bytes_max = value as usize,
                     "lag" => config.lag_entries_max = value,
                     other => return Err(format!("there is no option {other}")),
                 }

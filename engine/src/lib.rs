@@ -78,6 +78,8 @@ pub use rusqlite;
 #[cfg(feature = "cli")]
 pub mod cli {
     pub use ringlite_cli::main;
+    #[doc(hidden)]
+    pub use ringlite_cli::main_with_allocator;
     #[cfg(feature = "fuzzing")]
     pub use ringlite_cli::{fuzz_events, fuzz_import, fuzz_script};
 }

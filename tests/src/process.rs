@@ -155,6 +155,11 @@ pub fn anonymous_bytes(process: u32) -> u64 {
     counter(process, "status", "RssAnon:") << 10
 }
 
+/// The same for a process that may have ended.
+pub fn anonymous_bytes_if_running(process: u32) -> Option<u64> {
+    Some(find_counter(process, "status", "RssAnon:")? << 10)
+}
+
 /// The bytes that a process has made the disk write so far.
 ///
 /// # Panics
@@ -165,13 +170,14 @@ pub fn written_bytes(process: u32) -> u64 {
 
 /// The number behind `name` in a file of `/proc` about a process.
 fn counter(process: u32, file: &str, name: &str) -> u64 {
-    let path = format!("/proc/{process}/{file}");
-    let text = std::fs::read_to_string(&path).expect("the process runs");
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|rest| rest.split_whitespace().next());
-    number
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(|| panic!("{path} has no number {name}"))
+    find_counter(process, file, name)
+        .unwrap_or_else(|| panic!("/proc/{process}/{file} has no number {name}"))
+}
+
+fn find_counter(process: u32, file: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/{file}")).ok()?;
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_whitespace().next()?.parse().ok()
 }
 
 /// The value of an environment variable that sets the size of a test, or `default`.

@@ -60,6 +60,7 @@ impl Database {
         let _maintenance = lock(&inner.maintenance);
         inner.require_present()?;
         let epoch = inner.epoch();
+        self.inner.note_awake();
         let write = epoch.live.locks.take_write_for_vfs(WRITE_LOCK_TIMEOUT);
         let write = write.ok_or_else(|| VfsError::WriteLockHeld {
             name: inner.name.clone(),

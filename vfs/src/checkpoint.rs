@@ -319,6 +319,8 @@ impl Drop for Backfill {
         if !matches!(self.stage, Stage::Published) {
             let _maintenance = lock(&self.database.maintenance);
             self.database.epoch().release_checkpoint_locks();
+            self.database.file.file().abandon_writes();
+            self.database.file.sums().file().abandon_writes();
         }
     }
 }

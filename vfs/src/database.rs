@@ -54,6 +54,8 @@ pub(crate) struct DatabaseInner {
     pub(crate) label: AtomicU64,
     /// See [`Database::mark`].
     pub(crate) marked: AtomicBool,
+    /// Whether it is among the databases that are [awake](crate::rest).
+    pub(crate) is_awake: AtomicBool,
     /// Held during an apply, a rollback, a restart, and the start and end of a checkpoint. Lock
     /// tables are per epoch, so their slots alone would not serialise these operations. The lock
     /// order is this lock, WRITE, `history`, `current`, and then any lock inside an epoch.
@@ -80,7 +82,7 @@ impl DatabaseInner {
         name: &str,
         known_page_size: Option<PageSize>,
     ) -> Result<DatabaseInner, VfsError> {
-        let file = MainFile::open(directory, name, known_page_size, Arc::clone(&vfs.pages))?;
+        let file = MainFile::open(directory, name, known_page_size, &vfs.files, &vfs.pages)?;
         let page_size = file.page_size();
         // A power loss during a checkpoint may leave a partial last page. Log replay restores it,
         // like any other page of that checkpoint.
@@ -104,9 +106,10 @@ impl DatabaseInner {
             jointly_committed: AtomicBool::new(false),
             label: AtomicU64::new(0),
             marked: AtomicBool::new(false),
+            is_awake: AtomicBool::new(false),
             maintenance: Mutex::new(()),
             history: Mutex::new(History::new(header)),
-            current: RwLock::new(Arc::new(Epoch::first(page_size, &header))),
+            current: RwLock::new(Arc::new(Epoch::empty(page_size, &header, 1))),
             changed_pages: Mutex::new(ChangedPages::default()),
             recovery_requests: AtomicU64::new(0),
             rewriting: Mutex::new(()),

@@ -22,10 +22,10 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
-    /// The first epoch, with an empty WAL.
-    pub(crate) fn first(page_size: PageSize, header: &IndexHeader) -> Epoch {
+    /// An epoch with an empty WAL.
+    pub(crate) fn empty(page_size: PageSize, header: &IndexHeader, generation: u64) -> Epoch {
         Epoch {
-            generation: AtomicU64::new(1),
+            generation: AtomicU64::new(generation),
             live: View::new(header),
             committed: View::new(header),
             frames: FrameStore::new(page_size, Frames::empty()),

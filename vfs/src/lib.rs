@@ -103,6 +103,7 @@ mod main_handle;
 #[cfg(feature = "mutations")]
 #[doc(hidden)]
 pub mod mutation;
+mod open_files;
 mod options;
 mod page;
 mod page_buffer;
@@ -118,6 +119,7 @@ mod recent_pages;
 mod registration;
 mod removal;
 mod repair;
+mod rest;
 mod restart;
 mod rollback;
 mod scan;
@@ -158,7 +160,7 @@ pub use joint_commit::JointCommit;
 pub use large::{Companion, LargeCommit, Progress, Refusal, Staged, Verdict};
 pub use main_file::Reach;
 pub use options::VfsOptions;
-pub use page::{Page, PageNumber, PageSize, limit_recycled_pages};
+pub use page::{Page, PageNumber, PageSize, free_recycled_pages, limit_recycled_pages};
 pub use page_buffer::PageBuffer;
 pub use page_set::PageSet;
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};
@@ -171,7 +173,9 @@ pub use repair::FileCheck;
 pub use restart::Parking;
 pub use scout::{ColdRange, Scout};
 pub use stable_copy::StableCopy;
+pub use temporary::{limit_temporary_bytes, temporary_bytes};
 pub use unnamed_file::ScratchFile;
+pub use wal_index::{WAL_INDEX_BYTES_MIN, wal_index_bytes};
 pub use wal_position::WalPosition;
 
 use std::sync::PoisonError;

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -12,12 +12,13 @@ use crate::creation::page_size_of;
 use crate::disk_wait;
 use crate::error::VfsError;
 use crate::lock;
+use crate::open_files::{OpenFiles, ReopenedFile};
 use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
 use crate::page_sums::{PageSums, SumBlock, block_of, pages_of_block};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::unnamed_file::{shrink, sync_range};
+use crate::unnamed_file::{FREED_BYTES, shrink, sync_range};
 
 /// The length of the header of a database file.
 const HEADER_BYTES: usize = 100;
@@ -65,8 +66,7 @@ impl PageWrite {
 /// of its pages may fail theirs. Replay puts their images or patches into the WAL, which hide the
 /// torn bytes, and the next checkpoint rewrites them with their checksums.
 pub(crate) struct MainFile {
-    file: File,
-    path: PathBuf,
+    file: ReopenedFile,
     page_size: PageSize,
     sums: PageSums,
     /// The shared page cache. `number` identifies this file in it.
@@ -87,19 +87,18 @@ impl MainFile {
         directory: &Path,
         name: &str,
         known_page_size: Option<PageSize>,
-        pool: Arc<PagePool>,
+        files: &Arc<OpenFiles>,
+        pool: &Arc<PagePool>,
     ) -> Result<MainFile, VfsError> {
         let path = directory.join(name);
-        let file = File::options().read(true).write(true).open(&path);
+        let file = files.open(path.clone());
         let file = file.map_err(|source| VfsError::io("open", &path, source))?;
-        let metadata = file.metadata();
-        let metadata = metadata.map_err(|source| VfsError::io("examine", &path, source))?;
+        let metadata = file.read("examine", File::metadata)?;
         let page_size = match known_page_size {
             Some(page_size) => page_size,
             None => {
                 let mut header = [0; HEADER_BYTES];
-                let found = disk_wait::read_blocking(&file, 0, &mut header)
-                    .map_err(|source| VfsError::io("read", &path, source))?;
+                let found = file.read("read", |it| disk_wait::read_blocking(it, 0, &mut header))?;
                 let page_size = page_size_of(&header[..found]);
                 page_size.map_err(|reason| VfsError::NotADatabase {
                     path: path.clone(),
@@ -107,16 +106,15 @@ impl MainFile {
                 })?
             }
         };
-        let sums = PageSums::open(directory, name, page_size)?;
+        let sums = PageSums::open(directory, name, page_size, files)?;
         // A truncated file keeps the size that its checksums record. The missing pages then fail
         // their checks.
         let checksummed_bytes = sums.page_count()? * u64::from(page_size.bytes());
         Ok(MainFile {
             sums,
             file,
-            path,
             page_size,
-            pool,
+            pool: Arc::clone(pool),
             number: FILES_OPENED.fetch_add(1, Ordering::Relaxed),
             bytes: AtomicU64::new(metadata.len().max(checksummed_bytes)),
             replacing: Mutex::new(()),
@@ -129,7 +127,7 @@ impl MainFile {
         self.page_size
     }
 
-    pub(crate) fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &ReopenedFile {
         &self.file
     }
 
@@ -150,8 +148,7 @@ impl MainFile {
 
     /// The number of whole pages that it really has, which is lower after a truncation.
     pub(crate) fn stored_pages(&self) -> Result<u32, VfsError> {
-        let metadata = self.file.metadata();
-        let metadata = metadata.map_err(|source| VfsError::io("examine", &self.path, source))?;
+        let metadata = self.file.read("examine", File::metadata)?;
         let pages = metadata.len() / u64::from(self.page_size.bytes());
         Ok(u32::try_from(pages).unwrap_or(u32::MAX))
     }
@@ -159,7 +156,10 @@ impl MainFile {
     /// Whether it has a database header, and all the pages that this counts.
     pub(crate) fn is_as_long_as_its_header_says(&self) -> bool {
         let mut header = [0; HEADER_BYTES];
-        let is_read = self.file.read_exact_at(&mut header, 0).is_ok();
+        let is_read = (self
+            .file
+            .read("read", |it| it.read_exact_at(&mut header, 0)))
+        .is_ok();
         let page_count = u32::from_be_bytes([28, 29, 30, 31].map(|at| header[at]));
         is_read
             && page_size_of(&header) == Ok(self.page_size)
@@ -176,8 +176,8 @@ impl MainFile {
     /// the file. Fails with [`VfsError::DamagedPage`] if its checksum does not match.
     pub(crate) fn read_page(&self, number: PageNumber, into: &mut [u8]) -> Result<usize, VfsError> {
         let offset = self.offset_of(number);
-        let failed = |source| VfsError::io("read", &self.path, source);
-        let count = disk_wait::read(&self.file, offset, into, into.len() as u64).map_err(failed)?;
+        let (file, failed) = (self.file.get()?, |source| self.file.failed("read", source));
+        let count = disk_wait::read(&file, offset, into, into.len() as u64).map_err(failed)?;
         let block = self.sums.read_verified(block_of(number));
         if block.is_some_and(|block| block.checksum(number) == crc32fast::hash(into)) {
             return Ok(count);
@@ -186,7 +186,7 @@ impl MainFile {
         // A checkpoint may have replaced the page but not yet its checksum, or both between the two
         // reads: SQLite reads the header even while page 1 is being written.
         let _replacing = lock(&self.replacing);
-        let count = disk_wait::read_blocking(&self.file, offset, into).map_err(failed)?;
+        let count = disk_wait::read_blocking(&file, offset, into).map_err(failed)?;
         let block = self.read_checksums(block_of(number))?;
         match self.sums.trusted(&block, number) == Some(crc32fast::hash(into)) {
             true => Ok(count),
@@ -197,7 +197,7 @@ impl MainFile {
     /// The error for a page that fails its checksum.
     pub(crate) fn corruption(&self, number: PageNumber) -> VfsError {
         VfsError::DamagedPage {
-            path: self.path.clone(),
+            path: self.file.path().to_owned(),
             page: number,
             offset: self.offset_of(number),
         }
@@ -206,9 +206,10 @@ impl MainFile {
     /// Reads a page without verifying it, as the base of patches. One that the disk cannot read is
     /// zeros, so that the result counts as corrupt and can be rewritten.
     pub(crate) fn read_base(&self, number: PageNumber, into: &mut [u8]) -> Result<(), VfsError> {
-        let read = disk_wait::read(&self.file, self.offset_of(number), into, into.len() as u64);
+        let (offset, bytes) = (self.offset_of(number), into.len() as u64);
+        let read = (self.file).read("read", |file| disk_wait::read(file, offset, into, bytes));
         self.pool.note_recent((self.number, number));
-        match read.map_err(|source| VfsError::io("read", &self.path, source)) {
+        match read {
             Err(error) if is_corruption(&error) => into.fill(0),
             read => drop(read?),
         }
@@ -235,8 +236,8 @@ impl MainFile {
         if !self.sums.has_changed(index, &stored) {
             return Ok(stored);
         }
-        let path = self.path.display();
-        let rebuilt = self.compute_checksums(index).ok();
+        let path = self.file.path().display();
+        let rebuilt = self.compute_checksums(&*self.file.get()?, index).ok();
         let Some(rebuilt) = rebuilt.filter(|it| !self.sums.has_changed(index, it)) else {
             let first = pages_of_block(index).start;
             tracing::error!(
@@ -257,11 +258,11 @@ impl MainFile {
         Ok(rebuilt)
     }
 
-    fn compute_checksums(&self, index: u32) -> io::Result<SumBlock> {
+    fn compute_checksums(&self, file: &File, index: u32) -> io::Result<SumBlock> {
         let mut block = SumBlock::new(&[], self.sums.zeros());
         let mut page = vec![0; self.page_size.as_usize()];
         for number in pages_of_block(index).map(PageNumber) {
-            disk_wait::read_blocking(&self.file, self.offset_of(number), &mut page)?;
+            disk_wait::read_blocking(file, self.offset_of(number), &mut page)?;
             block.set(number, crc32fast::hash(&page));
         }
         Ok(block)
@@ -276,16 +277,20 @@ impl MainFile {
         if reach == Reach::RecentlyRead && !self.pool.was_read_recently(key) {
             return None;
         }
+        let file = match reach {
+            Reach::Disk => self.file.get().ok()?,
+            _ => self.file.if_open()?,
+        };
         let (offset, mut is_read) = (self.offset_of(number), false);
         let page = Page::build(self.page_size, |into| {
             let cached = match reach {
                 Reach::Disk => None,
-                _ => disk_wait::read_if_cached(&self.file, offset, into),
+                _ => disk_wait::read_if_cached(&file, offset, into),
             };
             // If the file system has no non-blocking reads, a recently read page is assumed to be
             // cached.
             is_read = cached.unwrap_or_else(|| {
-                reach != Reach::Cached && disk_wait::read_blocking(&self.file, offset, into).is_ok()
+                reach != Reach::Cached && disk_wait::read_blocking(&file, offset, into).is_ok()
             });
         });
         is_read.then_some(page)
@@ -293,11 +298,8 @@ impl MainFile {
 
     /// Reads bytes only to have them cached. A later read of these pages reports any error.
     pub(crate) fn prefetch(&self, offset: u64, bytes: usize) {
-        drop(disk_wait::read_blocking(
-            &self.file,
-            offset,
-            &mut vec![0; bytes],
-        ));
+        let read = |file: &File| disk_wait::read_blocking(file, offset, &mut vec![0; bytes]);
+        drop(self.file.read("read", read));
     }
 
     /// Writes pages and their checksums into the page cache. Ascending page numbers are fastest.
@@ -330,28 +332,25 @@ impl MainFile {
         });
         // The pages before a failed one must be valid too.
         let sums_result = self.sums.write(block, &written, self.page_count());
-        result.map_err(|source| VfsError::io("write", &self.path, source))?;
-        sums_result
+        result.and(sums_result)
     }
 
     /// Writes adjacent pages together. Also returns how many of them are complete.
-    fn write_run(&self, run: &[PageWrite]) -> (usize, io::Result<()>) {
+    fn write_run(&self, run: &[PageWrite]) -> (usize, Result<(), VfsError>) {
         let bytes = Vec::from_iter(run.iter().map(|it| &it.page[..])).concat();
         let (offset, mut done) = (self.offset_of(run[0].number), 0);
-        while done < bytes.len() {
-            let error = match self.file.write_at(&bytes[done..], offset + done as u64) {
-                Ok(0) => io::ErrorKind::WriteZero.into(),
-                Ok(count) => {
-                    done += count;
-                    continue;
+        let written = self.file.write("write", |file| {
+            while done < bytes.len() {
+                match file.write_at(&bytes[done..], offset + done as u64) {
+                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                    Ok(count) => done += count,
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) => return Err(error),
                 }
-                Err(error) => error,
-            };
-            if error.kind() != io::ErrorKind::Interrupted {
-                return (done / self.page_size.as_usize(), Err(error));
             }
-        }
-        (run.len(), Ok(()))
+            Ok(())
+        });
+        (done / self.page_size.as_usize(), written)
     }
 
     /// Writes a page without its checksum, so it counts as corrupt until [`MainFile::confirm`].
@@ -360,9 +359,10 @@ impl MainFile {
         number: PageNumber,
         page: &[u8],
     ) -> Result<(), VfsError> {
-        let written = self.file.write_all_at(page, self.offset_of(number));
+        let offset = self.offset_of(number);
+        let written = self.file.write("write", |it| it.write_all_at(page, offset));
         self.pool.forget((self.number, number), self.page_size);
-        written.map_err(|source| VfsError::io("write", &self.path, source))
+        written
     }
 
     /// Writes the checksum of such a page.
@@ -377,29 +377,29 @@ impl MainFile {
             .write(block, &[(number, crc32fast::hash(page))], self.page_count())
     }
 
-    /// Whether its path has come to name another file, or none.
-    pub(crate) fn has_lost_its_name(&self) -> bool {
-        match (self.file.metadata(), self.path.metadata()) {
-            (Ok(open), Ok(named)) => (open.dev(), open.ino()) != (named.dev(), named.ino()),
-            (_, named) => named.is_err_and(|error| error.kind() == io::ErrorKind::NotFound),
-        }
+    pub(crate) fn is_deleted(&self) -> bool {
+        (self.file.if_open()).is_some_and(|file| file.metadata().is_ok_and(|it| it.nlink() == 0))
     }
 
-    pub(crate) fn is_deleted(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+    /// Prepares the removal of its files. A large one is opened, for [`MainFile::free`].
+    pub(crate) fn end(&self) {
+        if self.bytes() > FREED_BYTES {
+            drop(self.file.get());
+        }
+        self.file.end();
+        self.sums.file().end();
     }
 
     /// Makes it `page_count` pages long.
     pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
         let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());
-        let failed = |source| VfsError::io("resize", &self.path, source);
         let _replacing = lock(&self.replacing);
         let first_gone = PageNumber(page_count.saturating_add(1));
         let shrinks = self.sums.page_count()? > u64::from(page_count) || self.bytes() > bytes;
         let block = shrinks
             .then(|| self.read_checksums(block_of(first_gone)))
             .transpose()?;
-        self.file.set_len(bytes).map_err(failed)?;
+        self.file.write("resize", |file| file.set_len(bytes))?;
         self.sums.resize(page_count, block)?;
         if self.bytes.swap(bytes, Ordering::AcqRel) > bytes {
             self.pool.forget_from((self.number, first_gone));
@@ -410,8 +410,8 @@ impl MainFile {
     /// Gradually frees the blocks of a removed file. The last ones are freed when it is closed.
     /// This blocks for a few seconds per GiB. A file that still has a name stays as it is.
     pub(crate) fn free(&self) -> io::Result<()> {
-        match self.file.metadata()?.nlink() {
-            0 => shrink(&self.file),
+        match self.file.if_open() {
+            Some(file) if file.metadata()?.nlink() == 0 => shrink(&file),
             _ => Ok(()),
         }
     }
@@ -419,16 +419,16 @@ impl MainFile {
     /// Allocates the blocks of `page_count` pages, without changing its size.
     pub(crate) fn reserve(&self, page_count: u32) -> io::Result<()> {
         let bytes = u64::from(page_count) * u64::from(self.page_size.bytes());
-        Ok(fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
+        let file = self.file.get().map_err(io::Error::other)?;
+        Ok(fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes)?)
     }
 
     /// Makes the written pages and the size durable. After one failure it always fails, because the
     /// kernel reports a failed write-back only once, to the first caller.
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
         self.unless_sync_failed(|| {
-            let synced = self.file.sync_data();
-            synced.map_err(|source| VfsError::io("sync", &self.path, source))?;
-            self.sums.sync()
+            self.file.sync()?;
+            self.sums.file().sync()
         })
     }
 
@@ -436,9 +436,12 @@ impl MainFile {
     /// write-back, so it fails like [`MainFile::sync`].
     pub(crate) fn write_back(&self) -> Result<(), VfsError> {
         let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        // A closed file has no dirty pages.
+        let Some(file) = self.file.if_open() else {
+            return Ok(());
+        };
         self.unless_sync_failed(|| {
-            sync_range(&self.file, 0, 0, flags)
-                .map_err(|source| VfsError::io("sync", &self.path, source))
+            sync_range(&file, 0, 0, flags).map_err(|source| self.file.failed("sync", source))
         })
     }
 
@@ -449,7 +452,7 @@ impl MainFile {
         let mut failed = lock(&self.sync_failed);
         if *failed {
             let source = io::Error::other("an earlier sync failed");
-            return Err(VfsError::io("sync", &self.path, source));
+            return Err(self.file.failed("sync", source));
         }
         let synced = sync();
         *failed = synced.is_err();
@@ -481,13 +484,12 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::unnamed_file::FREED_BYTES;
 
     fn file_of(directory: &Path, pages: usize) -> MainFile {
         std::fs::write(directory.join("app"), vec![0; 4096 * pages]).unwrap();
         let page_size = PageSize::new(4096).unwrap();
         let pool = Arc::new(PagePool::new(1 << 20));
-        MainFile::open(directory, "app", Some(page_size), pool).unwrap()
+        MainFile::open(directory, "app", Some(page_size), &OpenFiles::new(2), &pool).unwrap()
     }
 
     fn filled(number: u32) -> PageWrite {
@@ -537,24 +539,25 @@ mod tests {
     fn only_a_removed_file_frees_its_blocks() {
         let directory = tempfile::tempdir().unwrap();
         let file = file_of(directory.path(), 1);
-        file.file.set_len(3 * FREED_BYTES + 1).unwrap();
+        let open = file.file.get().unwrap();
+        open.set_len(3 * FREED_BYTES + 1).unwrap();
         file.free().unwrap();
-        assert!(file.file.metadata().unwrap().len() > FREED_BYTES);
-        std::fs::remove_file(&file.path).unwrap();
+        assert!(open.metadata().unwrap().len() > FREED_BYTES);
+        std::fs::remove_file(file.file.path()).unwrap();
         file.free().unwrap();
-        assert_eq!(file.file.metadata().unwrap().len(), 1);
+        assert_eq!(open.metadata().unwrap().len(), 1);
     }
 
     #[test]
     fn a_file_whose_sync_has_failed_is_never_synced_again() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = file_of(directory.path(), 1);
+        let file = file_of(directory.path(), 1);
         file.sync().unwrap();
         // A socket cannot be synced, so it simulates a disk that fails once.
         let (socket, _other) = UnixStream::pair().unwrap();
-        let whole = std::mem::replace(&mut file.file, File::from(OwnedFd::from(socket)));
+        let whole = file.file.swap(Arc::new(OwnedFd::from(socket).into()));
         assert!(file.sync().is_err());
-        file.file = whole;
+        file.file.swap(whole);
         let error = file.sync().unwrap_err().to_string();
         assert!(error.contains("an earlier sync failed"), "{error}");
     }

@@ -47,6 +47,7 @@ impl MainHandle {
     /// A handle in the current epoch.
     pub(crate) fn new(database: Arc<DatabaseInner>, kind: ViewKind) -> MainHandle {
         let epoch = database.epoch();
+        database.note_awake();
         MainHandle {
             database,
             epoch,

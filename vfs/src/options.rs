@@ -26,6 +26,8 @@ pub struct VfsOptions {
     pub whole_bytes_max: u64,
     /// The size of the cache of database pages that all connections share, in bytes.
     pub page_pool_bytes: usize,
+    /// How many files of databases stay open. Others are opened again when they are needed.
+    pub open_files_max: usize,
     /// Libraries that are loaded into every connection, in this order.
     pub extensions: Vec<Extension>,
 }
@@ -45,6 +47,9 @@ impl VfsOptions {
     /// 16 MiB.
     pub const PAGE_POOL_BYTES_DEFAULT: usize = 16 << 20;
 
+    /// Those of 128 databases.
+    pub const OPEN_FILES_MAX_DEFAULT: usize = 256;
+
     /// Options with defaults for everything but the directories.
     pub fn new(
         directory: impl Into<PathBuf>,
@@ -58,6 +63,7 @@ impl VfsOptions {
             transaction_memory_bytes: Self::TRANSACTION_MEMORY_BYTES_DEFAULT,
             whole_bytes_max: Self::WHOLE_BYTES_MAX_DEFAULT,
             page_pool_bytes: Self::PAGE_POOL_BYTES_DEFAULT,
+            open_files_max: Self::OPEN_FILES_MAX_DEFAULT,
             extensions: Vec::new(),
         }
     }

@@ -89,6 +89,15 @@ pub fn limit_recycled_pages(bytes: usize) {
     RECYCLED_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
 }
 
+/// Frees the memory that is kept for reuse. After a peak it is scattered, and keeps the allocator
+/// from returning much more.
+pub fn free_recycled_pages() {
+    for recycled in &RECYCLED {
+        let pages = recycled.lock().map(|mut pages| std::mem::take(&mut *pages));
+        drop(pages);
+    }
+}
+
 /// An immutable image of one page. A clone shares the bytes; they never change. When the last one
 /// is dropped, the memory is kept for a new image.
 #[derive(Clone, PartialEq, Eq)]

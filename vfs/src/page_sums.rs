@@ -14,11 +14,13 @@ use std::io::{self, Read};
 use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crc32fast::Hasher;
 
 use crate::content_digest::ContentDigest;
 use crate::error::VfsError;
+use crate::open_files::{OpenFiles, ReopenedFile};
 use crate::page::{PageNumber, PageSize};
 use crate::sync::Mutex;
 use crate::{disk_wait, lock};
@@ -48,8 +50,7 @@ pub(crate) fn path_of(directory: &Path, name: &str) -> PathBuf {
 /// The open file of the checksums of one database. It goes through the page cache, as the database
 /// file does.
 pub(crate) struct PageSums {
-    file: File,
-    path: PathBuf,
+    file: ReopenedFile,
     page_size: PageSize,
     zeros: u32,
     is_rebuilt: bool,
@@ -103,9 +104,10 @@ impl PageSums {
         directory: &Path,
         name: &str,
         page_size: PageSize,
+        files: &Arc<OpenFiles>,
     ) -> Result<PageSums, VfsError> {
         let path = path_of(directory, name);
-        let open = || File::options().read(true).write(true).open(&path);
+        let open = || files.open(path.clone());
         let mut is_rebuilt = false;
         let file = match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -122,7 +124,6 @@ impl PageSums {
         };
         let sums = PageSums {
             file: file.map_err(|source| VfsError::io("open", &path, source))?,
-            path,
             page_size,
             zeros: crc_of_zeros(page_size),
             is_rebuilt,
@@ -137,7 +138,7 @@ impl PageSums {
         Ok(sums)
     }
 
-    pub(crate) fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &ReopenedFile {
         &self.file
     }
 
@@ -159,7 +160,8 @@ impl PageSums {
     pub(crate) fn read_verified(&self, index: u32) -> Option<SumBlock> {
         let mut block = SumBlock::new(&[], self.zeros);
         let into = block.sums.as_flattened_mut();
-        disk_wait::read(&self.file, offset_of_block(index), into, BLOCK_BYTES).ok()?;
+        let file = self.file.get().ok()?;
+        disk_wait::read(&file, offset_of_block(index), into, BLOCK_BYTES).ok()?;
         (self.summary(index)?.crc == block.crc()).then_some(block)
     }
 
@@ -185,8 +187,8 @@ impl PageSums {
     pub(crate) fn read_block(&self, index: u32) -> Result<SumBlock, VfsError> {
         let mut block = SumBlock::new(&[], self.zeros);
         let into = block.sums.as_flattened_mut();
-        disk_wait::read_blocking(&self.file, offset_of_block(index), into)
-            .map_err(|source| VfsError::io("read", &self.path, source))?;
+        let offset = offset_of_block(index);
+        (self.file).read("read", |file| disk_wait::read_blocking(file, offset, into))?;
         Ok(block)
     }
 
@@ -240,9 +242,7 @@ impl PageSums {
 
     /// The number of pages that have a checksum.
     pub(crate) fn page_count(&self) -> Result<u64, VfsError> {
-        let metadata = self.file.metadata();
-        let metadata = metadata.map_err(|source| VfsError::io("examine", &self.path, source))?;
-        Ok(metadata.len() / SUM_BYTES as u64)
+        Ok(self.file.read("examine", File::metadata)?.len() / SUM_BYTES as u64)
     }
 
     /// Writes the checksums of ascending pages into the page cache. `block` has just been read,
@@ -291,17 +291,15 @@ impl PageSums {
     ) -> Result<(), VfsError> {
         let (first, last) = numbers.into_inner();
         let changed = &block.sums[slot_of(first)..=slot_of(last)];
-        self.file
-            .write_all_at(changed.as_flattened(), offset_of(first))
-            .map_err(|source| VfsError::io("write", &self.path, source))
+        let write = |file: &File| file.write_all_at(changed.as_flattened(), offset_of(first));
+        self.file.write("write", write)
     }
 
     /// Resizes the file for `page_count` pages. If it shrinks, `block` has just been read, and
     /// holds the first page that goes. The caller must exclude other writers.
     pub(crate) fn resize(&self, page_count: u32, block: Option<SumBlock>) -> Result<(), VfsError> {
-        self.file
-            .set_len(u64::from(page_count) * SUM_BYTES as u64)
-            .map_err(|source| VfsError::io("resize", &self.path, source))?;
+        let bytes = u64::from(page_count) * SUM_BYTES as u64;
+        self.file.write("resize", |file| file.set_len(bytes))?;
         if let Some(mut block) = block {
             let index = page_count / SUMS_IN_BLOCK;
             let removed = (page_count + 1..pages_of_block(index).end).map(PageNumber);
@@ -311,13 +309,6 @@ impl PageSums {
             lock(&self.rewritten).split_off(&PageNumber(pages_of_block(index).end));
         }
         Ok(())
-    }
-
-    /// Makes the written checksums and the size durable.
-    pub(crate) fn sync(&self) -> Result<(), VfsError> {
-        self.file
-            .sync_data()
-            .map_err(|source| VfsError::io("sync", &self.path, source))
     }
 }
 

@@ -51,6 +51,12 @@ impl Database {
             frame: oldest,
         })
     }
+
+    /// Whether a pin blocks checkpoints at least as early as any read transaction.
+    pub fn is_pin_oldest(&self) -> bool {
+        let pin = lock(&self.inner.history).oldest_pin();
+        pin.is_some() && self.oldest_snapshot().map(|it| it.frame) >= pin
+    }
 }
 
 impl Pin {

@@ -134,18 +134,16 @@ impl PageSums {
         }
         let value = Vec::from_iter(numbers.into_iter().flat_map(u32::to_le_bytes));
         // It fails on a file system without extended attributes.
-        let _ = rustix::fs::fsetxattr(
-            self.file(),
-            ATTRIBUTE,
-            &value,
-            rustix::fs::XattrFlags::empty(),
-        );
+        if let Ok(file) = self.file().get() {
+            let _ = rustix::fs::fsetxattr(file, ATTRIBUTE, &value, rustix::fs::XattrFlags::empty());
+        }
     }
 
     /// The newest first.
     fn recent_pages(&self) -> Vec<u32> {
         let mut value = [0; PAGES_MAX * size_of::<u32>()];
-        let bytes = rustix::fs::fgetxattr(self.file(), ATTRIBUTE, &mut value).unwrap_or(0);
+        let get = |file| rustix::fs::fgetxattr(file, ATTRIBUTE, &mut value).ok();
+        let bytes = self.file().get().ok().and_then(get).unwrap_or(0);
         let (numbers, _) = value[..bytes].as_chunks();
         numbers.iter().copied().map(u32::from_le_bytes).collect()
     }

@@ -14,6 +14,7 @@ use crate::error::VfsError;
 use crate::extensions;
 use crate::ffi_vfs::new_sqlite3_vfs;
 use crate::lock;
+use crate::open_files::OpenFiles;
 use crate::options::VfsOptions;
 use crate::page::PageSize;
 use crate::page_pool::PagePool;
@@ -41,12 +42,15 @@ impl Vfs {
             code: ffi::SQLITE_MISUSE,
         })?;
         let pages = Arc::new(PagePool::new(options.page_pool_bytes));
+        let files = OpenFiles::new(options.open_files_max);
         let inner = Arc::new_cyclic(|weak| {
             let raw = new_sqlite3_vfs(&registered_name, weak.as_ptr());
             VfsInner {
                 options,
                 registered_name,
                 databases: Mutex::new(HashMap::new()),
+                awake: Mutex::new(Vec::new()),
+                files,
                 corrupt: Mutex::new(Vec::new()),
                 pages,
                 growth_limit: Mutex::new(None),
@@ -89,8 +93,10 @@ impl Vfs {
     fn open_as(&self, name: &str, page_size: Option<PageSize>) -> Result<Database, VfsError> {
         validate_database_name(name)?;
         let mut databases = lock(&self.inner.databases);
-        databases.retain(|_, database| database.strong_count() > 0);
-        if databases.contains_key(name) {
+        if databases.len() == databases.capacity() {
+            databases.retain(|_, database| database.strong_count() > 0);
+        }
+        if databases.get(name).is_some_and(|it| it.strong_count() > 0) {
             return Err(VfsError::AlreadyOpen {
                 name: name.to_owned(),
             });

@@ -65,6 +65,7 @@ impl DatabaseInner {
     fn end(&self) {
         let _maintenance = lock(&self.maintenance);
         let mut history = lock(&self.history);
+        self.file.end();
         self.removed.store(true, Ordering::Release);
         // Uncaptured commits are discarded.
         history.captured = history.committed;

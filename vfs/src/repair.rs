@@ -145,7 +145,7 @@ impl Database {
 
     /// Whether the file was deleted, moved or replaced while the database is open. This blocks.
     pub fn has_lost_its_file(&self) -> bool {
-        self.inner.file.has_lost_its_name() && self.inner.require_present().is_ok()
+        self.inner.file.file().has_lost_its_name() && self.inner.require_present().is_ok()
     }
 
     /// Another handle of the open file with one of the
@@ -154,13 +154,14 @@ impl Database {
     ///
     /// Fails if the process has no file descriptor left.
     pub fn duplicate_file(&self, suffix: &str) -> std::io::Result<std::fs::File> {
-        match suffix.is_empty() {
-            true => self.inner.file.file().try_clone(),
-            false => self.inner.file.sums().file().try_clone(),
-        }
+        let file = match suffix.is_empty() {
+            true => self.inner.file.file(),
+            false => self.inner.file.sums().file(),
+        };
+        file.get().map_err(std::io::Error::other)?.try_clone()
     }
 
-    /// Whether the file has no name any more.
+    /// Whether the file is open, but has no name any more.
     pub fn is_deleted(&self) -> bool {
         self.inner.file.is_deleted()
     }
@@ -191,6 +192,7 @@ impl Database {
         }
         inner.file.resize(page_count)?;
         let (epoch, header) = (inner.epoch(), last.header.next_commit(0, page_count));
+        self.inner.note_awake();
         epoch.live.advance(&header, &[]);
         epoch.committed.advance(&header, &[]);
         let mut history = lock(&inner.history);

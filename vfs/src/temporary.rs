@@ -3,14 +3,49 @@
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::unnamed_file::{Owner, UnnamedFile};
+use crate::unnamed_file::{Owner, UnnamedFile, has_spare_descriptors};
+
+/// A file of up to this size stays in memory, however many there are.
+const SMALL_BYTES_MAX: usize = 16 << 10;
+
+static BYTES: AtomicUsize = AtomicUsize::new(0);
+static BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// The memory of all temporary files in this process.
+pub fn temporary_bytes() -> usize {
+    BYTES.load(Ordering::Relaxed)
+}
+
+/// From now on, a temporary file moves to disk early if all together take more than `bytes`, and if
+/// there is space and a file descriptor for it.
+pub fn limit_temporary_bytes(bytes: usize) {
+    BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
+}
+
+/// Bytes that count in [`temporary_bytes`].
+#[derive(Default)]
+pub(crate) struct Counted(Vec<u8>);
+
+impl Counted {
+    fn resize(&mut self, length: usize) {
+        BYTES.fetch_add(length.wrapping_sub(self.0.len()), Ordering::Relaxed);
+        self.0.resize(length, 0);
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
 
 /// The contents of one of SQLite's temporary files (a sorter's run, a statement journal, a temp
 /// database). They are lost when this is dropped, and in a crash.
 pub(crate) enum TemporaryContent {
     /// Everything so far fits in memory.
-    Memory(Vec<u8>),
+    Memory(Counted),
     /// It has exceeded the memory limit.
     Spilled(UnnamedFile),
 }
@@ -18,14 +53,14 @@ pub(crate) enum TemporaryContent {
 impl TemporaryContent {
     /// An empty file.
     pub(crate) fn new() -> TemporaryContent {
-        TemporaryContent::Memory(Vec::new())
+        TemporaryContent::Memory(Counted::default())
     }
 
     /// Reads at `offset`, with zeros beyond the end. Returns the number of bytes that existed.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         match self {
-            TemporaryContent::Memory(bytes) => {
+            TemporaryContent::Memory(Counted(bytes)) => {
                 let start = usize::try_from(offset)
                     .unwrap_or(usize::MAX)
                     .min(bytes.len());
@@ -61,15 +96,22 @@ impl TemporaryContent {
         if let TemporaryContent::Memory(bytes) = self {
             let start = usize::try_from(offset).unwrap_or(usize::MAX);
             let end = start.saturating_add(from.len());
-            if end <= memory_bytes_max {
-                if end > bytes.len() {
-                    bytes.resize(end, 0);
-                }
-                bytes[start..end].copy_from_slice(from);
+            let spill = || {
+                let file = UnnamedFile::create(directory, Owner::Statement { modest_bytes: 0 })?;
+                file.write(0, &bytes.0).map(|()| file)
+            };
+            let spills_early = end > SMALL_BYTES_MAX.max(bytes.0.len())
+                && temporary_bytes() > BYTES_MAX.load(Ordering::Relaxed)
+                && has_spare_descriptors();
+            let spilled = match end > memory_bytes_max {
+                true => Some(spill()?),
+                false => spills_early.then(spill).and_then(Result::ok),
+            };
+            let Some(spilled) = spilled else {
+                bytes.resize(end.max(bytes.0.len()));
+                bytes.0[start..end].copy_from_slice(from);
                 return Ok(());
-            }
-            let spilled = UnnamedFile::create(directory, Owner::Statement { modest_bytes: 0 })?;
-            spilled.write(0, bytes)?;
+            };
             *self = TemporaryContent::Spilled(spilled);
         }
         match self {
@@ -83,7 +125,7 @@ impl TemporaryContent {
         match self {
             TemporaryContent::Memory(bytes) => {
                 // SQLite only shortens files. Extending one would have to respect the memory limit.
-                bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
+                bytes.resize(length.min(bytes.0.len() as u64) as usize);
                 Ok(())
             }
             TemporaryContent::Spilled(spilled) => spilled.truncate(length),
@@ -93,7 +135,7 @@ impl TemporaryContent {
     /// The length in bytes.
     pub(crate) fn length(&self) -> io::Result<u64> {
         match self {
-            TemporaryContent::Memory(bytes) => Ok(bytes.len() as u64),
+            TemporaryContent::Memory(bytes) => Ok(bytes.0.len() as u64),
             TemporaryContent::Spilled(spilled) => Ok(spilled.file.metadata()?.len()),
         }
     }

@@ -74,6 +74,15 @@ impl Drop for Permit {
     }
 }
 
+fn permits_max() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / DESCRIPTORS_SHARE
+}
+
+/// Whether statements use less than half of their file descriptors.
+pub(crate) fn has_spare_descriptors() -> bool {
+    (PERMITS_TAKEN.load(Ordering::Relaxed) as u64) < permits_max() / 2
+}
+
 /// A file without a name. One thread writes it at a time.
 pub(crate) struct UnnamedFile {
     pub(crate) file: File,
@@ -90,8 +99,7 @@ pub(crate) struct UnnamedFile {
 impl UnnamedFile {
     /// Creates an empty file in `directory`.
     pub(crate) fn create(directory: &Path, owner: Owner) -> io::Result<Self> {
-        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let permit = || Permit::take(&PERMITS_TAKEN, descriptors / DESCRIPTORS_SHARE);
+        let permit = || Permit::take(&PERMITS_TAKEN, permits_max());
         Ok(Self {
             owner,
             permit: (owner != Owner::Node).then(permit).transpose()?,

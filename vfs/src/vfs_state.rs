@@ -9,6 +9,7 @@ use rusqlite::ffi;
 use crate::database::DatabaseInner;
 use crate::lock;
 use crate::main_file::Reach;
+use crate::open_files::OpenFiles;
 use crate::options::VfsOptions;
 use crate::page_pool::PagePool;
 use crate::sync::Mutex;
@@ -19,6 +20,9 @@ pub(crate) struct VfsInner {
     /// The name that SQLite knows this VFS by.
     pub(crate) registered_name: CString,
     pub(crate) databases: Mutex<HashMap<String, Weak<DatabaseInner>>>,
+    /// The databases that have WAL indexes, in the order in which they got them.
+    pub(crate) awake: Mutex<Vec<Weak<DatabaseInner>>>,
+    pub(crate) files: Arc<OpenFiles>,
     /// The labels of databases that were found corrupt and have not been reported yet.
     pub(crate) corrupt: Mutex<Vec<u64>>,
     /// The shared cache of recently read database pages.

@@ -7,9 +7,9 @@
 
 use std::ffi::c_void;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 // SQLite accesses the regions too, so they must use real atomics, even under shuttle.
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
 
 use crate::header::{HEADER_WORDS, IndexHeader};
 use crate::lock;
@@ -45,6 +45,16 @@ const _: () = assert!(size_of::<Region>() == REGION_BYTES);
 const _: () = assert!(FIRST_FRAMES == 4062);
 const _: () = assert!(BACKFILL_ATTEMPTED_WORD == FIRST_WORDS - 2);
 
+/// The memory of the two indexes of a database that is in use, with a short WAL.
+pub const WAL_INDEX_BYTES_MIN: u64 = 2 * REGION_BYTES as u64;
+
+static REGIONS: AtomicUsize = AtomicUsize::new(0);
+
+/// The memory of all WAL indexes in this process.
+pub fn wal_index_bytes() -> usize {
+    REGIONS.load(Ordering::Relaxed) * REGION_BYTES
+}
+
 /// One region: page numbers of frames, then the hash table from page number to frame.
 #[repr(C, align(64))]
 struct Region {
@@ -54,10 +64,17 @@ struct Region {
 
 impl Region {
     fn zeroed() -> Arc<Region> {
+        REGIONS.fetch_add(1, Ordering::Relaxed);
         Arc::new(Region {
             words: [const { AtomicU32::new(0) }; REGION_FRAMES as usize],
             slots: [const { AtomicU16::new(0) }; HASH_SLOTS],
         })
+    }
+}
+
+impl Drop for Region {
+    fn drop(&mut self) {
+        REGIONS.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -93,8 +110,10 @@ fn page_numbers(region: usize, of: &Region) -> &[AtomicU32] {
 /// A wal-index of one epoch.
 pub(crate) struct WalIndex {
     /// The region with the header. It is kept separately, so that a header can be read without a
-    /// lock.
-    first: Arc<Region>,
+    /// lock. It is allocated at the first change, or when SQLite maps it.
+    first: OnceLock<Arc<Region>>,
+    /// The header until then.
+    initial: IndexHeader,
     /// The regions after the first.
     rest: Mutex<Vec<Arc<Region>>>,
 }
@@ -102,12 +121,37 @@ pub(crate) struct WalIndex {
 impl WalIndex {
     /// An index of no frames, with `header` in both copies.
     pub(crate) fn new(header: &IndexHeader) -> WalIndex {
-        let index = WalIndex {
-            first: Region::zeroed(),
+        WalIndex {
+            first: OnceLock::new(),
+            initial: *header,
             rest: Mutex::new(Vec::new()),
-        };
-        index.restart(header);
-        index
+        }
+    }
+
+    fn first(&self) -> &Arc<Region> {
+        self.first.get_or_init(|| {
+            let region = Region::zeroed();
+            for (at, word) in region.words[..FIRST_WORDS].iter().enumerate() {
+                word.store(self.initial_word(at), Ordering::Relaxed);
+            }
+            region
+        })
+    }
+
+    fn initial_word(&self, at: usize) -> u32 {
+        match at {
+            ..BACKFILL_WORD => self.initial.0[at % HEADER_WORDS],
+            _ if READ_MARK_WORDS.contains(&at) => FRESH_READ_MARKS[at - READ_MARK_WORDS.start],
+            _ => 0,
+        }
+    }
+
+    /// Reads one of the words before the page numbers, without allocating the region.
+    fn word(&self, at: usize, order: Ordering) -> u32 {
+        match self.first.get() {
+            Some(region) => region.words[at].load(order),
+            None => self.initial_word(at),
+        }
     }
 
     /// A copy of this index in fresh regions that ends with the last frame of `header`.
@@ -132,9 +176,9 @@ impl WalIndex {
                 }
             }
             copy.clean_above(max_frame);
+            copy.set_backfill_attempted(self.backfill_attempted());
+            copy.set_backfilled(self.backfilled());
         }
-        copy.set_backfill_attempted(self.backfill_attempted());
-        copy.set_backfilled(self.backfilled());
         copy
     }
 
@@ -155,33 +199,33 @@ impl WalIndex {
     /// `nBackfill`: the last checkpointed frame. New readers take the pages of frames up to it from
     /// the file.
     pub(crate) fn backfilled(&self) -> u32 {
-        self.first.words[BACKFILL_WORD].load(Ordering::Acquire)
+        self.word(BACKFILL_WORD, Ordering::Acquire)
     }
 
     /// Directs readers to the file for the pages of frames up to `frame`, which must be written
     /// there.
     pub(crate) fn set_backfilled(&self, frame: u32) {
-        self.first.words[BACKFILL_WORD].store(frame, Ordering::Release);
+        self.first().words[BACKFILL_WORD].store(frame, Ordering::Release);
     }
 
     /// `nBackfillAttempted`: no newer frame's page can be in the file.
     pub(crate) fn backfill_attempted(&self) -> u32 {
-        self.first.words[BACKFILL_ATTEMPTED_WORD].load(Ordering::Acquire)
+        self.word(BACKFILL_ATTEMPTED_WORD, Ordering::Acquire)
     }
 
     /// Must be called before the first write to the file.
     pub(crate) fn set_backfill_attempted(&self, frame: u32) {
-        self.first.words[BACKFILL_ATTEMPTED_WORD].store(frame, Ordering::Release);
+        self.first().words[BACKFILL_ATTEMPTED_WORD].store(frame, Ordering::Release);
     }
 
     /// The mark of one of the five read slots: its readers need the frames above it.
     pub(crate) fn read_mark(&self, slot: usize) -> u32 {
-        self.first.words[READ_MARK_WORDS][slot].load(Ordering::Acquire)
+        self.word(READ_MARK_WORDS.start + slot, Ordering::Acquire)
     }
 
     /// The caller holds the slot exclusively.
     pub(crate) fn set_read_mark(&self, slot: usize, mark: u32) {
-        self.first.words[READ_MARK_WORDS][slot].store(mark, Ordering::Release);
+        self.first().words[READ_MARK_WORDS][slot].store(mark, Ordering::Release);
     }
 
     /// The address of a region, for SQLite. A missing region is created if `extend` is set;
@@ -199,14 +243,14 @@ impl WalIndex {
 
     fn region(&self, region: usize) -> Option<Arc<Region>> {
         match region.checked_sub(1) {
-            None => Some(self.first.clone()),
+            None => Some(self.first().clone()),
             Some(after_first) => lock(&self.rest).get(after_first).cloned(),
         }
     }
 
     fn extend(&self, region: usize) -> Option<Arc<Region>> {
         if region == 0 {
-            return Some(self.first.clone());
+            return Some(self.first().clone());
         }
         let mut rest = lock(&self.rest);
         while rest.len() < region {
@@ -217,22 +261,18 @@ impl WalIndex {
 
     /// The first copy of the live header. It cannot be torn while the caller holds WRITE.
     pub(crate) fn live_header(&self) -> IndexHeader {
-        let mut words = [0; HEADER_WORDS];
-        for (word, live) in words.iter_mut().zip(&self.first.words) {
-            *word = live.load(Ordering::Relaxed);
-        }
-        IndexHeader(words)
+        IndexHeader(std::array::from_fn(|at| self.word(at, Ordering::Relaxed)))
     }
 
     /// The number of committed frames in the first copy of the live header: one atomic load.
     pub(crate) fn live_max_frame(&self) -> u32 {
-        self.first.words[IndexHeader::max_frame_word()].load(Ordering::Acquire)
+        self.word(IndexHeader::max_frame_word(), Ordering::Acquire)
     }
 
     /// Publishes a commit in SQLite's order: the second copy, a fence, the first copy. Readers read
     /// them in the opposite order, and so detect a header that is being changed.
     pub(crate) fn publish(&self, header: &IndexHeader) {
-        let (first, second) = self.first.words[..2 * HEADER_WORDS].split_at(HEADER_WORDS);
+        let (first, second) = self.first().words[..2 * HEADER_WORDS].split_at(HEADER_WORDS);
         for (live, word) in second.iter().zip(header.0) {
             live.store(word, Ordering::Relaxed);
         }

@@ -1,7 +1,24 @@
-//! Makes the C library's allocator, which SQLite uses, return large blocks at once.
+//! Makes the allocators return freed memory at once: the program's own, and that of the C library,
+//! which SQLite uses.
+
+use std::sync::OnceLock;
+
+/// Only a binary may refer to its allocator. The Python module, which includes this crate, could
+/// not be loaded with mimalloc's thread-local storage.
+static OF_PROGRAM: OnceLock<fn()> = OnceLock::new();
+
+pub(crate) fn register(return_promptly: fn()) {
+    OF_PROGRAM.get_or_init(|| return_promptly);
+}
 
 /// Otherwise the process would keep its peak after a few large values, beyond `--memory`.
 pub(crate) fn return_memory_promptly() {
+    if let Some(return_promptly) = OF_PROGRAM.get() {
+        return_promptly();
+    }
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call only releases free pages.
+    ringlite_sql::memory::set_trim(|| _ = unsafe { libc::malloc_trim(0) });
     // Larger blocks get their own mappings. Setting the threshold also keeps it from rising.
     // SAFETY: the call only sets a parameter.
     #[cfg(target_env = "gnu")]

@@ -103,6 +103,13 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Like [`main`], for a program whose global allocator keeps freed memory. `return_promptly` is
+/// called if a node starts with `--memory`.
+pub fn main_with_allocator(return_promptly: fn()) -> ExitCode {
+    allocators::register(return_promptly);
+    main()
+}
+
 /// A usage error quotes the argument, which must not be a key.
 fn exit_with_usage(error: &clap::Error) -> ! {
     match reject_key(error.to_string().as_ref()) {

@@ -20,5 +20,6 @@ mod time_zone;
 mod value;
 
 pub use aggregates::{AGGREGATES, Accumulator, Aggregate};
+pub use regexp::{limit_patterns, pattern_bytes};
 pub use scalars::{SCALARS, Scalar};
 pub use value::{Argument, Error, Limits, Output, Result};

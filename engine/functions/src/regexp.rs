@@ -11,6 +11,7 @@ mod program;
 mod tests;
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fancy_regex::Expr;
@@ -20,10 +21,11 @@ use crate::value::{Argument, Error, Limits, Output, Result, exactly, excerpt, ha
 
 const PATTERN_BYTES_MAX: usize = 16 << 10;
 const LARGE_CLASSES_MAX: usize = 64;
-/// The size limits of compiled patterns, tried in order. The cache charges the one that sufficed.
+/// The size limits of compiled patterns, tried in order after that of a small one. The cache
+/// charges the one that sufficed.
 const PROGRAM_BYTES_MAX: [usize; 2] = [1 << 20, 16 << 20];
-const CACHE_BYTES_MAX: usize = 48 << 20;
-const LAZY_DFA_BYTES_MAX: usize = 1 << 20;
+/// The cache holds this many small patterns.
+const SMALL_PATTERNS: usize = 48;
 /// The limit on the size of a regular pattern multiplied by the length of the string.
 const LINEAR_STEPS_MAX: usize = 1 << 28;
 /// About a second of work.
@@ -32,6 +34,23 @@ const BACKTRACKING_STEPS_MAX: usize = 1 << 27;
 /// The most recently used pattern is first. The cache is shared because a statement may move
 /// between threads. The lock is never held while a pattern is compiled or matched.
 static CACHE: Mutex<VecDeque<Arc<Compiled>>> = Mutex::new(VecDeque::new());
+static CACHE_BYTES: AtomicUsize = AtomicUsize::new(0);
+static CACHE_BYTES_MAX: AtomicUsize = AtomicUsize::new(48 << 20);
+
+/// The memory of the cached patterns, as an estimate.
+pub fn pattern_bytes() -> usize {
+    CACHE_BYTES.load(Ordering::Relaxed)
+}
+
+/// Lowers the size of the cache for the rest of the process. It always keeps the newest pattern.
+pub fn limit_patterns(bytes: usize) {
+    CACHE_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
+}
+
+/// The size limit of a small pattern.
+fn small_bytes() -> usize {
+    CACHE_BYTES_MAX.load(Ordering::Relaxed) / SMALL_PATTERNS
+}
 
 struct Compiled {
     pattern: String,
@@ -96,12 +115,14 @@ fn compiled(pattern: &str, text: &str) -> Result<Arc<Compiled>> {
     })?;
     let entry = Arc::new(entry);
     let mut cache = cache();
-    cache.push_front(Arc::clone(&entry));
-    let mut total_bytes = 0;
-    cache.retain(|entry| {
-        total_bytes += entry.program_bytes_max;
-        total_bytes <= CACHE_BYTES_MAX
+    let mut total_bytes = entry.program_bytes_max;
+    cache.retain(|older| {
+        total_bytes += older.program_bytes_max;
+        total_bytes <= CACHE_BYTES_MAX.load(Ordering::Relaxed)
     });
+    cache.push_front(Arc::clone(&entry));
+    let kept_bytes = cache.iter().map(|it| it.program_bytes_max).sum();
+    CACHE_BYTES.store(kept_bytes, Ordering::Relaxed);
     Ok(entry)
 }
 
@@ -119,13 +140,15 @@ fn compile(pattern: &str, has_final_newline: bool) -> std::result::Result<Compil
             r"more than {LARGE_CLASSES_MAX} large classes, such as \w"
         ));
     }
-    let [small, large] = PROGRAM_BYTES_MAX;
+    let (small, [medium, large]) = (small_bytes(), PROGRAM_BYTES_MAX);
     let (engine, program_bytes_max) = if !cost::is_regular(&tree) {
         let program = Program::compile(&tree)?;
         let bytes = program.bytes().max(small);
         (Engine::Backtracking(program), bytes)
     } else if let Ok(engine) = build_linear(&tree, small) {
         (engine, small)
+    } else if let Some(Ok(engine)) = (small < medium).then(|| build_linear(&tree, medium)) {
+        (engine, medium)
     } else {
         (build_linear(&tree, large)?, large)
     };
@@ -142,7 +165,7 @@ fn build_linear(tree: &Expr, bytes_max: usize) -> std::result::Result<Engine, St
     tree.to_str(&mut source, 0);
     let regex = regex::RegexBuilder::new(&source)
         .size_limit(bytes_max)
-        .dfa_size_limit(LAZY_DFA_BYTES_MAX)
+        .dfa_size_limit(bytes_max.min(PROGRAM_BYTES_MAX[0]))
         .build()
         .map_err(last_line)?;
     let size = cost::size(tree);

@@ -21,6 +21,14 @@ pub(super) struct BodyBuffer {
 }
 
 impl BodyBuffer {
+    /// Waits for its turn among the large requests. Parsing copies a body up to twice more.
+    pub(super) async fn admitted(expected_bytes: usize) -> Self {
+        Self {
+            blocks: Vec::new(),
+            memory: Reservation::for_request(4 * expected_bytes).await,
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.memory.bytes()
     }

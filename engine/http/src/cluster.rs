@@ -137,6 +137,7 @@ pub(super) async fn status(http: &Http, account: Account, parameters: &Parameter
         "build": ringlite_node::version::build(),
         "extensions": {"names": extensions},
         "http": {"tls": http.node.transport.tls().is_some()},
+        "memory": http.node.shards.memory(),
         "node": {"id": status.as_ref().map(|status| status.id.to_string())},
         "store": store(http, status.as_ref()),
         "warnings": http.node.shards.warnings(),

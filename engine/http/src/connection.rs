@@ -21,6 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode, Version};
 use ringlite_runtime::executor;
+use ringlite_sql::memory;
 
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;
@@ -195,7 +196,9 @@ impl Connection<'_> {
         let is_on_shard = self.http.executor != Executor::Thread;
         let waits_for_peer = || self.is_peer.get() && !is_on_shard;
         let mut stops = pin!(self.http.shutdown.stops(open, waits_for_peer));
-        let mut is_stopping = false;
+        // hyper's buffers never shrink, so with a memory setting an idle connection starts over.
+        let starts_over = || memory::limit_bytes().is_some() && !self.is_peer.get();
+        let (mut is_stopping, mut has_served) = (false, false);
         poll_fn(|context| {
             self.has_responded.set(false);
             if let Poll::Ready(ended) = hyper.as_mut().poll(context) {
@@ -209,7 +212,12 @@ impl Connection<'_> {
                 }
             }
             let leaves_shard = is_stopping && is_on_shard && self.socket.awaits_request();
-            match (self.destination.get()).or(leaves_shard.then_some(Executor::Thread)) {
+            has_served |= self.has_responded.get();
+            let is_idle = has_served && !is_stopping && self.socket.awaits_request();
+            let destination = (self.destination.get())
+                .or(leaves_shard.then_some(Executor::Thread))
+                .or((is_idle && starts_over()).then_some(self.http.executor));
+            match destination {
                 Some(to) if self.socket.is_flushed() => Poll::Ready(Ok(Some(to))),
                 _ => self.socket.poll_head_timeout(context).map(Err),
             }

@@ -303,6 +303,11 @@ async fn put_process(metrics: &mut Metrics, http: &Http) {
     metrics.one("ringlite_disk_free_bytes", Kind::Gauge, help, free);
     let help = "Resident memory of the process.";
     metrics.one("ringlite_memory_bytes", Kind::Gauge, help, memory as f64);
+    let help = "Memory that grows with the node's input, by its use.";
+    let consumers = metrics.begin("ringlite_memory_used_bytes", Kind::Gauge, help);
+    for consumer in ringlite_sql::memory::Consumer::ALL {
+        consumers.put(&[("consumer", consumer.name())], consumer.bytes() as f64);
+    }
     let help = "Client connections, over the dqlite protocol and HTTP.";
     let clients = http.node.admission.clients() as f64;
     metrics.one("ringlite_clients", Kind::Gauge, help, clients);

@@ -130,7 +130,8 @@ impl RequestBody {
         if self.incoming.size_hint().lower() > BODY_BYTES_MAX as u64 {
             return Err(too_large());
         }
-        let mut body = BodyBuffer::default();
+        let expected_bytes = self.incoming.size_hint().lower() as usize;
+        let mut body = BodyBuffer::admitted(expected_bytes).await;
         while let Some(chunk) = self.next().await? {
             let is_whole = self.is_complete && body.len() == 0 && self.decoder.is_none();
             if is_whole && chunk.len() <= UNCOPIED_BYTES_MAX {

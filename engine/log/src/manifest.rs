@@ -5,6 +5,7 @@
 //! and a database file is written only after its `target` is saved.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -16,12 +17,22 @@ use ringlite_replica::writes::SavedWrites;
 use super::{StorageError, redundant_copies};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
-/// The version of a manifest in which a database has a digest, or is incomplete.
-pub(super) const VERSION: u32 = 4;
+/// The version of a manifest with digests and many databases. It states the index of the idle ones
+/// only once, so that a save leaves their blocks unchanged.
+pub(super) const VERSION: u32 = 5;
+/// The version in which a database has a digest, or is incomplete.
+const VERSION_WITH_DIGESTS: u32 = 4;
 const VERSION_WITH_WRITES: u32 = 3;
 const VERSION_WITHOUT_WRITES: u32 = 2;
 /// Files are written in whole blocks.
 pub(super) const BLOCK_BYTES: usize = 4096;
+
+/// The records of this many databases take about one block.
+pub(super) const FEW_DATABASES_MAX: usize = 64;
+/// In version 5, the `applied` and `target` of a database that has the shared index.
+const AT_SHARED_INDEX: LogIndex = LogIndex(u64::MAX);
+/// Where these two are in its record.
+const INDEX_FIELDS: Range<usize> = 8..24;
 
 const HEADER_BYTES: usize = 96;
 const CRC_BYTES: usize = 4;
@@ -71,19 +82,30 @@ pub struct Stamp {
 
 /// Encodes one copy, padded to whole blocks.
 pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
+    encode_with(stamp, manifest, &manifest.databases)
+}
+
+/// The same, with other databases than its own.
+pub(super) fn encode_with(
+    stamp: &Stamp,
+    manifest: &Manifest,
+    databases: &[DatabaseFile],
+) -> Vec<u8> {
     let Manifest {
         log,
         owed,
         installs,
         configuration,
-        databases,
+        databases: _,
         writes,
     } = manifest;
     let writes = writes.as_bytes();
     let configuration = configuration.encode();
-    let mut out = Vec::with_capacity(BLOCK_BYTES + writes.len());
+    let mut out =
+        Vec::with_capacity(BLOCK_BYTES * (1 + databases.len() / FEW_DATABASES_MAX) + writes.len());
     out.put_slice(&MAGIC);
-    out.put_u32_le(version_for(databases, writes));
+    let version = version_for(databases, writes);
+    out.put_u32_le(version);
     out.put_u32_le(0); // the length, once it is known
     out.put_u64_le(stamp.sequence);
     out.put_u128_le(stamp.cluster);
@@ -97,13 +119,7 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     out.put_u8(u8::from(*installs));
     out.put_bytes(0, HEADER_BYTES - out.len());
     out.put_slice(&configuration);
-    for database in databases {
-        assert!(
-            database.applied <= database.target && database.name.len() <= usize::from(u16::MAX),
-            "{database:?} cannot be in a manifest"
-        );
-        database.encode(&mut out);
-    }
+    put_databases(&mut out, databases, version);
     out.put_slice(writes);
     let record_bytes = out.len() + CRC_BYTES;
     out[12..16].copy_from_slice(&(record_bytes as u32).to_le_bytes());
@@ -112,15 +128,45 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     out
 }
 
+fn put_databases(out: &mut Vec<u8>, databases: &[DatabaseFile], version: u32) {
+    let index_of = |it: &DatabaseFile| (it.applied == it.target).then_some(it.applied);
+    let newest = databases.iter().filter_map(index_of).max();
+    let shared = (version == VERSION).then(|| newest.unwrap_or_default());
+    out.extend(shared.iter().flat_map(|index| index.0.to_le_bytes()));
+    for database in databases {
+        assert!(
+            database.applied <= database.target && database.name.len() <= usize::from(u16::MAX),
+            "{database:?} cannot be in a manifest"
+        );
+        let start = out.len();
+        database.encode(out);
+        if shared.is_some() && index_of(database) == shared {
+            out[start..][INDEX_FIELDS].fill(u8::MAX);
+        }
+    }
+}
+
+fn take_databases(from: &mut &[u8], count: u32, version: u32) -> Option<Vec<DatabaseFile>> {
+    let shared = match version {
+        VERSION => LogIndex(from.try_get_u64_le().ok()?),
+        _ => AT_SHARED_INDEX,
+    };
+    let take = |_| {
+        let mut database = DatabaseFile::decode(from)?;
+        if database.applied == AT_SHARED_INDEX {
+            (database.applied, database.target) = (shared, shared);
+        }
+        Some(database)
+    };
+    (0..count).map(take).collect()
+}
+
 /// The lowest version that can hold these, so that older releases can still read it.
 fn version_for(databases: &[DatabaseFile], writes: &[u8]) -> u32 {
+    let has_flags = (databases.iter()).any(|it| it.digest.is_some() || it.is_incomplete);
     match writes {
-        _ if databases
-            .iter()
-            .any(|it| it.digest.is_some() || it.is_incomplete) =>
-        {
-            VERSION
-        }
+        _ if has_flags && databases.len() > FEW_DATABASES_MAX => VERSION,
+        _ if has_flags => VERSION_WITH_DIGESTS,
         [] => VERSION_WITHOUT_WRITES,
         _ => VERSION_WITH_WRITES,
     }
@@ -154,12 +200,12 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
     rest = remaining;
     let owed = LogIndex(header.get_u64_le());
     let installs = header.get_u8();
-    let mut databases = Vec::new();
-    for _ in 0..count {
-        databases.push(DatabaseFile::decode(&mut rest)?);
-    }
+    let version = u32_at(file, 8)?;
+    let databases = take_databases(&mut rest, count, version)?;
     let log = LogStart { base, segment };
-    let is_valid = u32_at(file, 8)? == version_for(&databases, rest)
+    // Version 4 may have any number of databases.
+    let is_valid = (version == version_for(&databases, rest)
+        || (version, version_for(&databases, rest)) == (VERSION_WITH_DIGESTS, VERSION))
         && installs <= 1
         && header.iter().all(|&byte| byte == 0);
     let manifest = Manifest {
@@ -189,7 +235,7 @@ pub fn fuzz(bytes: &[u8]) {
     }
     let record_bytes = record.len() + CRC_BYTES;
     record[..8].copy_from_slice(&MAGIC);
-    let version = VERSION_WITHOUT_WRITES + u32::from(record[8] % 3);
+    let version = VERSION_WITHOUT_WRITES + u32::from(record[8] % 4);
     record[8..12].copy_from_slice(&version.to_le_bytes());
     record[12..16].copy_from_slice(&(record_bytes as u32).to_le_bytes());
     let crc = crc32fast::hash(&record);

@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::direct_file::DirectFile;
-use super::manifest::{BLOCK_BYTES, Manifest, Stamp, encode};
+use super::manifest::{BLOCK_BYTES, FEW_DATABASES_MAX, Manifest, Stamp, encode_with};
 use super::reserved_space::{self, ReservedSpace, is_disk_full};
 use super::{DataDirectory, StorageError};
+use ringlite_replica::DatabaseFile;
 use ringlite_runtime::executor;
 
 /// The files are allocated in steps of this size, so that they can usually grow on a full disk.
@@ -76,11 +78,38 @@ impl ManifestFile {
     /// A write failed. The next start may find either manifest, so the node must stop, and must not
     /// do anything that only one of them allows.
     pub async fn save(&mut self, manifest: &Manifest) -> Result<(), StorageError> {
+        self.save_with(manifest, Arc::new(manifest.databases.clone()))
+            .await
+    }
+
+    /// Like [`ManifestFile::save`], with other databases than its own. Many of them are encoded on
+    /// another thread.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn save_with(
+        &mut self,
+        manifest: &Manifest,
+        databases: Arc<Vec<DatabaseFile>>,
+    ) -> Result<(), StorageError> {
         self.stamp.sequence += 1;
-        let bytes = encode(&self.stamp, manifest);
+        let (stamp, manifest, saved) = (
+            self.stamp,
+            manifest.clone(),
+            std::mem::take(&mut self.saved),
+        );
+        let is_long = databases.len() > FEW_DATABASES_MAX;
+        let compare = move || {
+            let bytes = encode_with(&stamp, &manifest, &databases);
+            (changed_ranges(&saved, &bytes), bytes)
+        };
+        let (ranges, bytes) = match is_long {
+            true => executor::unblock_write(compare).await,
+            false => compare(),
+        };
         self.allocate(bytes.len() as u64).await?;
         for copy in &self.copies {
-            for range in changed_ranges(&self.saved, &bytes) {
+            for range in &ranges {
                 let mut buffer = executor::allocate(range.len());
                 buffer.as_bytes_mut().copy_from_slice(&bytes[range.clone()]);
                 copy.write(buffer, range.start as u64).await?;

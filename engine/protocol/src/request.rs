@@ -289,7 +289,7 @@ pub enum Request {
         /// Whether it was a member before, in which case it is not added again after a removal.
         /// Older nodes omit this.
         was_member: bool,
-        /// The number of databases for which it has file descriptors, saturating at 65,535. Older
+        /// The number of databases that it allows, saturating at 65,535. Older
         /// nodes send 0, which keeps the stored value.
         databases_max: u64,
         /// The highest format level that it supports; 0 from older nodes.

@@ -65,9 +65,32 @@ pub struct NodeStatus {
     /// The webhook, if one is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhook: Option<WebhookStatus>,
+    /// The node's memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<MemoryStatus>,
     /// Problems that an operator should correct.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// The memory account of a node's process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemoryStatus {
+    /// The `memory` setting.
+    pub limit_bytes: Option<u64>,
+    /// The consumers that hold any memory, the largest first.
+    pub consumers: Vec<MemoryConsumer>,
+}
+
+/// One use of memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemoryConsumer {
+    /// Such as `sqlite` or `requests`.
+    pub name: String,
+    /// How much it holds.
+    pub bytes: u64,
 }
 
 /// Identifies a build of Ringlite.

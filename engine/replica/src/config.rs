@@ -49,8 +49,7 @@ pub struct Config {
     pub snapshot_ticks: u64,
     /// How many requests may wait for one database's write lock, or for one session's long run.
     pub write_queue_max: usize,
-    /// The maximum number of databases on this node. Each needs file descriptors, and a node that
-    /// runs out of them can open neither its databases nor its log.
+    /// The maximum number of databases in this shard.
     pub databases_max: usize,
     /// The maximum number of batches in the log that are not durable on this node. At the limit,
     /// new commits accumulate in the next batch.

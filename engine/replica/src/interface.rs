@@ -174,6 +174,9 @@ pub enum Input {
         /// The database.
         database: DatabaseId,
     },
+    /// A pin begins (true) or ends to wait for entries or for disk space, so that it would not help
+    /// to hold back writers.
+    PinWaits(bool),
     /// One of the [`files_to_scan`](crate::Replica::files_to_scan) is intact.
     FileScanned {
         /// The database.
@@ -348,8 +351,8 @@ pub enum Effect {
         owed: LogIndex,
         /// The members as of the base.
         configuration: Configuration,
-        /// All databases.
-        databases: Vec<DatabaseFile>,
+        /// All databases. They should be dropped before the response, or the next save copies them.
+        databases: std::sync::Arc<Vec<DatabaseFile>>,
         /// The table of writes, as of the base or a later entry.
         writes: SavedWrites,
     },

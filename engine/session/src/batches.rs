@@ -25,7 +25,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
+use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
 use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
@@ -43,6 +43,8 @@ const POOL_WAIT_MAX: Duration = Duration::from_millis(5);
 /// How many idle sessions a pool keeps, and for how long.
 const IDLE_MAX: usize = 64;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// The same while memory is short.
+const IDLE_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// The result of each statement of a batch, and its duration.
 pub type BatchResults = Vec<(StatementResult, Nanoseconds)>;
@@ -386,10 +388,14 @@ impl BatchRunner {
     /// Closes sessions that have been idle for long. It never returns.
     pub async fn close_idle_sessions(&self) {
         loop {
-            executor::sleep(IDLE_TIME_MAX / 2).await;
+            executor::sleep(limit_bytes().map_or(IDLE_TIME_MAX / 2, |_| IDLE_TIME_MIN)).await;
+            let idle_time = match Pressure::now() {
+                Pressure::Low => IDLE_TIME_MAX,
+                _ => IDLE_TIME_MIN,
+            };
             self.pools.borrow_mut().retain(|_, pool| {
                 for (session, used_at) in pool.next.drain() {
-                    if used_at.elapsed() < IDLE_TIME_MAX {
+                    if used_at.elapsed() < idle_time {
                         pool.put_back(session, used_at);
                     }
                 }

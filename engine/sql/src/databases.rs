@@ -20,6 +20,13 @@ use ringlite_runtime::database_mark;
 
 /// How long a restart of a WAL waits for readers on other threads.
 const RESTART_WAIT: Duration = Duration::from_micros(500);
+/// The files of more databases are synced together with their whole file system.
+const SEPARATE_SYNCS_MAX: usize = 256;
+
+fn sync_file_system(path: &Path) -> Result<(), VfsError> {
+    let synced = File::open(path).and_then(|file| Ok(rustix::fs::syncfs(file)?));
+    synced.map_err(io_error("sync", path))
+}
 
 impl Sql {
     /// Performs an effect of the replica. Returns the input that reports its result, if any.
@@ -198,7 +205,10 @@ impl Sql {
         let existing: Vec<Database> = existing.cloned().collect();
         let directory = self.directory.clone();
         move || {
-            existing.iter().try_for_each(Database::sync_file)?;
+            match existing.len() > SEPARATE_SYNCS_MAX {
+                true => sync_file_system(&directory)?,
+                false => existing.iter().try_for_each(Database::sync_file)?,
+            }
             match super::sync_directory(&directory) {
                 // An operator has removed it. The open files can still be backed up.
                 Err(VfsError::Io { source, .. }) if source.kind() == NotFound => Ok(()),
@@ -267,7 +277,9 @@ impl Sql {
     pub fn restart_wal(&self, id: DatabaseId, waits_for_readers: bool) -> Input {
         let is_hindered = self.is_pinned(id);
         let restart = |database: &Database| {
-            let mut is_restarted = database.restart_carrying_over();
+            // A database that has rested has nothing left to remove.
+            let mut is_restarted =
+                database.backfilled_frames() == 0 || database.restart_carrying_over();
             if !is_restarted && waits_for_readers && !is_hindered {
                 // Readers on other threads finish their transactions, and start no new ones.
                 let _parking = database.park(RESTART_WAIT);
@@ -396,6 +408,11 @@ impl Sql {
     /// Whether a past state of a database is being read.
     pub fn is_pinned(&self, id: DatabaseId) -> bool {
         self.databases.get(&id).is_some_and(Database::is_pinned)
+    }
+
+    /// Whether that, and no older reader, limits its checkpoints.
+    pub fn is_pin_oldest(&self, id: DatabaseId) -> bool {
+        self.databases.get(&id).is_some_and(Database::is_pin_oldest)
     }
 
     /// The handle of a database.

@@ -1,4 +1,5 @@
-//! Takes memory from idle connections when SQLite's heap runs short.
+//! Takes memory from idle connections when it runs short, and from idle databases when many are
+//! open.
 //!
 //! An idle session drops its caches. If a new connection could take its place, it is also
 //! suspended: its connection is closed until its next request. A shared writer is just closed.
@@ -9,14 +10,52 @@ use ringlite_replica::request::SessionId;
 use ringlite_replica::{DatabaseId, Error};
 
 use crate::Sql;
-use crate::limits::HeapUse;
+use crate::memory::{Charge, Consumer, Pressure};
 
-/// How long a connection keeps its memory after its last use, by how full the heap is. Closing a
+/// How long a connection keeps its memory after its last use, by how short memory is. Closing a
 /// busy one would only cost time, since its next request opens it again.
 const GRACE_WHILE_FILLING: Duration = Duration::from_secs(1);
 const GRACE_WHILE_HIGH: Duration = Duration::from_millis(20);
 /// The most connections that are closed in one step, so that it does not delay commits.
 const RELEASES_MAX: usize = 64;
+/// So many databases keep their WAL indexes although they are not in use.
+const AWAKE_KEPT: usize = 16;
+/// If more databases than this are awake, connections that are [long idle](LONG_IDLE_TIME) are
+/// closed, so that their databases can rest.
+const AWAKE_MANY: usize = 64;
+/// After so many were awake at once, the memory of their pages is not kept for reuse.
+const AWAKE_PEAK: usize = 512;
+/// See [`Sql::has_many_awake_databases`].
+pub const LONG_IDLE_TIME: Duration = Duration::from_secs(10);
+/// The pause after a search for idle databases that has found nothing to do.
+const REST_INTERVAL: Duration = Duration::from_millis(200);
+/// The memory of an idle database, with that of its backup.
+const DATABASE_BYTES: usize = 4 << 10;
+/// The memory of a session outside SQLite.
+const SESSION_BYTES: usize = 2 << 10;
+
+/// The state of the searches for idle databases.
+#[derive(Default)]
+pub(crate) struct Resting {
+    next_at: Option<Instant>,
+    /// The most that were awake since they were last few.
+    awake_max: usize,
+}
+
+/// What a shard's databases and sessions count in the account.
+pub(crate) struct Charges {
+    databases: Charge,
+    sessions: Charge,
+}
+
+impl Charges {
+    pub(crate) fn new() -> Self {
+        Self {
+            databases: Charge::new(Consumer::Databases, 0),
+            sessions: Charge::new(Consumer::Sessions, 0),
+        }
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Idle {
@@ -25,15 +64,56 @@ enum Idle {
 }
 
 impl Sql {
+    /// Updates the account. Call it on each tick.
+    pub fn count_memory(&mut self) {
+        let sessions = self.sessions.len() + self.suspended.len();
+        self.charges.sessions.set(sessions * SESSION_BYTES);
+        (self.charges.databases).set(self.databases.len() * DATABASE_BYTES);
+    }
+
+    /// Whether connections should be closed once they have been idle for [`LONG_IDLE_TIME`].
+    pub fn has_many_awake_databases(&self) -> bool {
+        self.vfs.awake_databases() > AWAKE_MANY
+    }
+
+    /// Frees the memory of databases that are not in use. Call it on each tick.
+    pub fn rest_idle_databases(&mut self) {
+        if self.vfs.awake_databases() <= AWAKE_KEPT || Some(Instant::now()) < self.resting.next_at {
+            return;
+        }
+        let mut released = 0;
+        if self.has_many_awake_databases() {
+            let idle = self.idle_connections().take(RELEASES_MAX);
+            for (_, idle) in idle.take_while(|(since, _)| since.elapsed() >= LONG_IDLE_TIME) {
+                self.release(idle);
+                released += 1;
+            }
+        }
+        let awake = self.vfs.awake_databases();
+        self.resting.awake_max = self.resting.awake_max.max(awake);
+        if self.vfs.rest_idle_databases(AWAKE_KEPT) + released == 0 {
+            self.resting.next_at = Some(Instant::now() + REST_INTERVAL);
+        } else if !self.has_many_awake_databases()
+            && std::mem::take(&mut self.resting.awake_max) >= AWAKE_PEAK
+        {
+            ringlite_vfs::free_recycled_pages();
+        }
+    }
+
+    /// Frees the memory of all databases that are not in use, and returns their number.
+    pub fn rest_all_idle_databases(&self) -> usize {
+        self.vfs.rest_idle_databases(0)
+    }
+
     /// Releases the memory of idle connections as far as necessary. Call it on each tick.
     pub fn trim_idle_connections(&mut self) {
-        if HeapUse::now() == HeapUse::Low {
+        if Pressure::now() == Pressure::Low {
             return;
         }
         for (since, idle) in self.idle_connections().take(RELEASES_MAX) {
-            match HeapUse::now() {
-                HeapUse::Filling if since.elapsed() >= GRACE_WHILE_FILLING => self.release(idle),
-                HeapUse::High if since.elapsed() >= GRACE_WHILE_HIGH => self.release(idle),
+            match Pressure::now() {
+                Pressure::Filling if since.elapsed() >= GRACE_WHILE_FILLING => self.release(idle),
+                Pressure::High if since.elapsed() >= GRACE_WHILE_HIGH => self.release(idle),
                 _ => break,
             }
         }
@@ -50,7 +130,7 @@ impl Sql {
 
     /// Before a request of a session: makes room for it, and resumes the session if necessary.
     pub(crate) fn wake(&mut self, id: SessionId) -> Result<(), Error> {
-        if HeapUse::now() == HeapUse::High {
+        if Pressure::now() == Pressure::High {
             self.trim_idle_connections();
         }
         let Some(mut suspended) = self.suspended.remove(&id) else {

@@ -57,8 +57,9 @@ use std::time::{Duration, Instant};
 
 pub use access::Access;
 use direct::Direct;
+pub use idle::LONG_IDLE_TIME;
 use large::Large;
-pub use limits::{HeapUse, limit_heap, remove_default_heap_limit};
+pub use limits::remove_default_heap_limit;
 pub use long_work::{Cancelled, LongWrite};
 pub use pinned_pages::{Hashing, PinnedPages};
 use restore::RestoreFile;
@@ -144,6 +145,8 @@ pub struct Sql {
     sessions: HashMap<SessionId, Option<Box<SqlSession>>>,
     /// The other sessions, which are [`idle`] and have no connection.
     suspended: HashMap<SessionId, Box<SuspendedSession>>,
+    resting: idle::Resting,
+    charges: idle::Charges,
     writers: Writers,
     /// Sessions then run only on workers. They do not use the shared writer, because an extension
     /// may keep state for each connection.
@@ -155,6 +158,8 @@ pub struct Sql {
     capture_time: Duration,
     /// How long the next run has waited for the write lock.
     lock_wait: Duration,
+    /// Whether its rows count in the memory budget.
+    counts_rows: bool,
     stacks: Stacks,
     limits: RunLimits,
     writable: bool,
@@ -189,6 +194,8 @@ impl Sql {
             databases: HashMap::new(),
             sessions: HashMap::new(),
             suspended: HashMap::new(),
+            resting: idle::Resting::default(),
+            charges: idle::Charges::new(),
             writers: Writers::default(),
             has_extensions,
             restores: HashMap::new(),
@@ -196,6 +203,7 @@ impl Sql {
             runs: 0,
             capture_time: Duration::ZERO,
             lock_wait: Duration::ZERO,
+            counts_rows: false,
             stacks: Stacks::default(),
             limits: RunLimits::default(),
             writable: false,
@@ -275,6 +283,18 @@ impl Sql {
         self.limits = limits;
     }
 
+    /// Makes the rows of the next run count in the memory budget, until [`Sql::release_rows`].
+    pub fn count_next_rows(&mut self) {
+        self.counts_rows = true;
+    }
+
+    /// Records that the rows of a session's last run are delivered.
+    pub fn release_rows(&mut self, session: SessionId) {
+        if let Some(Some(session)) = self.sessions.get_mut(&session) {
+            session.rows_memory = None;
+        }
+    }
+
     /// Runs SQL for a session to its end, on this thread.
     pub fn run(&mut self, request: RequestId, work: Work, may_write: MayWrite) -> Ran {
         match self.prepare_run(request, work, may_write) {
@@ -322,6 +342,7 @@ impl Sql {
             })
         };
         let lock_wait = std::mem::take(&mut self.lock_wait);
+        let counts_rows = std::mem::take(&mut self.counts_rows);
         if let Err(error) = self.wake(request.session) {
             return Err(ended(Outcome::Failed(error)));
         }
@@ -345,6 +366,7 @@ impl Sql {
                 false => (session, work),
             };
         session.end_delegation();
+        session.rows_memory = counts_rows.then(Default::default);
         session.stopper().tracker.set_lock_wait(lock_wait);
         if let Some(recorded) = recorded {
             work = session.record(RecordedWork { work, ..recorded });
@@ -645,9 +667,11 @@ impl Sql {
         if let Some(run) = self.off_loop.remove(&session) {
             run.stopper.abandon();
         }
-        self.sessions.remove(&session);
-        self.suspended.remove(&session);
-        self.writers.forget_unused();
+        let open = self.sessions.remove(&session).flatten();
+        let suspended = self.suspended.remove(&session).map(|it| it.database_id);
+        if let Some(database) = open.map(|it| it.database_id).or(suspended) {
+            self.writers.forget_if_unused(database);
+        }
     }
 }
 

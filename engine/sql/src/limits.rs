@@ -41,7 +41,7 @@ const LIMITS: [(Limit, i32); 13] = [
 ];
 
 /// Above the heap limit divided by this, page caches release pages instead of growing.
-const HEAP_SOFT_DIVISOR: i64 = 4;
+pub(super) const HEAP_SOFT_DIVISOR: usize = 4;
 /// SQLite's memory in this process above which statements fail with `SQLITE_NOMEM`. It is less
 /// if the process has a memory limit.
 const HEAP_BYTES_MAX: i64 = 1 << 30;
@@ -50,33 +50,19 @@ static HAS_DEFAULT_HEAP_LIMIT: AtomicBool = AtomicBool::new(true);
 /// The hard limit that is in effect. Asking SQLite would initialise it.
 static HEAP_BYTES: AtomicI64 = AtomicI64::new(HEAP_BYTES_MAX);
 
-/// How much of its limit SQLite's heap takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HeapUse {
-    /// Up to a quarter.
-    Low,
-    /// Page caches no longer grow. Under load that is normal.
-    Filling,
-    /// More than half, so that running statements may need the memory of idle connections.
-    High,
+/// SQLite's memory in this process.
+pub(super) fn heap_bytes() -> usize {
+    // SAFETY: this may be called at any time and from any thread.
+    unsafe { ffi::sqlite3_memory_used() as usize }
 }
 
-impl HeapUse {
-    /// That of this process at the moment.
-    pub fn now() -> Self {
-        // SAFETY: this may be called at any time and from any thread.
-        let used = unsafe { ffi::sqlite3_memory_used() };
-        match HEAP_BYTES.load(Ordering::Relaxed) {
-            limit if used > limit / 2 => Self::High,
-            limit if used > limit / HEAP_SOFT_DIVISOR => Self::Filling,
-            _ => Self::Low,
-        }
-    }
+pub(super) fn heap_limit() -> usize {
+    HEAP_BYTES.load(Ordering::Relaxed) as usize
 }
 
 /// The largest page cache that one session may request. It is also the memory of its sorts.
 pub(super) fn cache_bytes_max() -> u64 {
-    (HEAP_BYTES.load(Ordering::Relaxed).cast_unsigned() / 4).min(64 << 20)
+    (heap_limit() as u64 / 4).min(64 << 20)
 }
 
 /// Limits SQLite's memory only if the process has a memory limit. Call it before a node starts.
@@ -85,14 +71,14 @@ pub fn remove_default_heap_limit() {
 }
 
 /// Lowers the limit of SQLite's memory for the rest of the process.
-pub fn limit_heap(bytes: usize) {
+pub(super) fn limit_heap(bytes: usize) {
     allocate_sparingly();
     bound_heap();
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     // SAFETY: as in `bound_heap`, after which neither limit is 0.
     unsafe {
         ffi::sqlite3_hard_heap_limit64(bytes.min(ffi::sqlite3_hard_heap_limit64(-1)));
-        let soft = bytes / HEAP_SOFT_DIVISOR;
+        let soft = bytes / HEAP_SOFT_DIVISOR as i64;
         ffi::sqlite3_soft_heap_limit64(soft.min(ffi::sqlite3_soft_heap_limit64(-1)));
     }
     HEAP_BYTES.fetch_min(bytes, Ordering::Relaxed);
@@ -137,7 +123,9 @@ pub(super) fn bound_heap() {
         // Setting a hard limit also sets an equal soft one.
         let soft = ffi::sqlite3_soft_heap_limit64(-1);
         if soft == 0 || soft == heap_bytes {
-            ffi::sqlite3_soft_heap_limit64(heap_bytes.min(HEAP_BYTES_MAX) / HEAP_SOFT_DIVISOR);
+            ffi::sqlite3_soft_heap_limit64(
+                heap_bytes.min(HEAP_BYTES_MAX) / HEAP_SOFT_DIVISOR as i64,
+            );
         }
     }
 }

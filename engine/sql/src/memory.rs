@@ -1,13 +1,22 @@
-//! The memory budget that all client requests of this process share: request bodies, parsed
-//! statements, queued writes, rows and responses, over every protocol. SQLite's heap has a limit of
-//! its own.
+//! The memory [account](Consumer) of this process, and within it the budget that all client
+//! requests share: request bodies, parsed statements, queued writes, rows and responses, over every
+//! protocol.
+
+mod account;
+mod admission;
+mod trimming;
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+pub use account::{
+    Charge, Consumer, Pressure, fullest_consumer, has_room_for, limit_bytes, set_limit,
+};
+use admission::Admitted;
 use bytes::Bytes;
 use ringlite_replica::{BusyReason, Error};
+pub use trimming::{due_trim, set_trim};
 
 /// The size of the budget.
 static BUDGET_BYTES: AtomicUsize = AtomicUsize::new(384 << 20);
@@ -19,12 +28,12 @@ const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 /// How often a thread that waits for memory tries again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static USED_BYTES: &AtomicUsize = &account::CHARGED_BYTES[Consumer::Requests as usize];
 /// Whether an [`Overdraft`] exists.
 static IS_OVERDRAWN: AtomicBool = AtomicBool::new(false);
 
 /// Lowers the budget for the rest of the process.
-pub fn limit_budget(bytes: usize) {
+fn limit_budget(bytes: usize) {
     BUDGET_BYTES.fetch_min(bytes, Ordering::Relaxed);
 }
 
@@ -42,6 +51,11 @@ pub fn large_budget_bytes() -> usize {
 /// then, so the limit is at most a third of the budget.
 pub fn gathered_bytes_max() -> usize {
     (budget_bytes() / 3).min(64 << 20)
+}
+
+/// The most memory that an idle connection may keep in a buffer for its next request or response.
+pub fn idle_buffer_bytes_max() -> usize {
+    limit_bytes().map_or(256 << 10, |_| 2 << 10)
 }
 
 /// The budget has too little free memory for a reservation.
@@ -104,6 +118,7 @@ impl Drop for Overdraft {
 pub struct Reservation {
     bytes: usize,
     overdraft: Option<Overdraft>,
+    admitted: Option<Admitted>,
     used: &'static AtomicUsize,
 }
 
@@ -112,7 +127,8 @@ impl Default for Reservation {
         Self {
             bytes: 0,
             overdraft: None,
-            used: &USED_BYTES,
+            admitted: None,
+            used: USED_BYTES,
         }
     }
 }
@@ -123,6 +139,14 @@ impl Reservation {
         let mut reservation = Self::default();
         reservation.resize(bytes)?;
         Ok(reservation)
+    }
+
+    /// An empty reservation for a request that expects to need `bytes` in all its reservations
+    /// together. It first waits a few seconds at most for other large requests, on an executor.
+    pub async fn for_request(bytes: usize) -> Self {
+        let mut reservation = Self::default();
+        reservation.admitted = Admitted::wait(bytes).await;
+        reservation
     }
 
     /// Reserves the memory for reading committed data, which must never become unreadable. If that
@@ -209,7 +233,8 @@ impl Reservation {
         Self {
             bytes,
             overdraft: None,
-            used: &USED_BYTES,
+            admitted: None,
+            used: USED_BYTES,
         }
     }
 

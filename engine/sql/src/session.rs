@@ -110,6 +110,8 @@ pub(super) struct SqlSession {
     pub(super) waits_for_lock: bool,
     /// The time of its last use, unless it has dropped its caches since.
     pub(super) cached_since: Option<Instant>,
+    /// If the rows of its run count in the memory budget: those that are not delivered yet.
+    pub(super) rows_memory: Option<crate::memory::Reservation>,
     /// Keeps the database's shared writer open.
     pub(super) user: Option<User>,
     /// The account for which it runs. `None` for the node itself.
@@ -169,6 +171,7 @@ impl SqlSession {
             was_exposed: false,
             waits_for_lock: false,
             cached_since: Some(Instant::now()),
+            rows_memory: None,
             user: None,
             access: None,
             permissions: PermissionChecks::default(),

@@ -479,7 +479,7 @@ impl Watch {
         )
     }
 
-    fn writes(&self) -> bool {
+    pub(super) fn writes(&self) -> bool {
         matches!(
             self.write_access.get(),
             WriteAccess::Writing | WriteAccess::Finishing

@@ -11,6 +11,7 @@ use ringlite_replica::request::{SessionId, StopReason};
 
 use super::LONG_RUNS_MAX;
 pub use super::limits::SQL_BYTES_MAX;
+use super::limits::{heap_bytes, heap_limit};
 use super::run::{Paused, Resumed, Returned};
 use super::watch::allocations;
 use super::watch::thread_bound::ExclusionRequest;
@@ -24,6 +25,11 @@ const STUCK_TIME: Duration = Duration::from_millis(20);
 const SPARES_MAX: usize = 32;
 /// An extra worker for thread-bound runs exits after this long without one.
 const EXTRA_IDLE_TIME: Duration = Duration::from_secs(10);
+/// While SQLite's heap is more than half full, the oldest run keeps the thread, so that it ends and
+/// frees its memory. While the heap also grows, another run gets a slice only this often.
+const TURN_WHILE_HIGH: Duration = Duration::from_millis(50);
+/// The same above three quarters.
+const TURN_WHILE_FULL: Duration = Duration::from_secs(1);
 
 /// A step of a thread-bound run during which the event loop must wait.
 pub struct ExclusiveStep {
@@ -52,6 +58,10 @@ struct Jobs {
     long: VecDeque<Paused>,
     /// When a run was last taken from `long`.
     long_taken: Option<Instant>,
+    /// When the others last had their turn while memory was short, and the heap's size then.
+    last_turn: Option<(Instant, usize)>,
+    /// Whether a fresh run had that turn.
+    was_turn_fresh: bool,
     /// The number of slices that have started.
     slices: u64,
     /// The number of thread-bound runs that are queued or running.
@@ -68,20 +78,58 @@ impl Jobs {
     }
 
     fn take(&mut self) -> Option<Paused> {
-        let is_due = |taken: Instant| taken.elapsed() >= 2 * SLICE;
-        let takes_long = self.fresh.is_empty() || self.long_taken.is_none_or(is_due);
-        let paused = match takes_long && !self.long.is_empty() {
-            true => {
-                self.long_taken = Some(Instant::now());
-                self.long.pop_front()?
-            }
-            false => self.fresh.pop_front()?,
-        };
+        let paused = self.take_favoured().or_else(|| self.take_in_turn())?;
         self.slices += 1;
         if self.is_closed {
             paused.stop(StopReason::Interrupted);
         }
         Some(paused)
+    }
+
+    fn take_in_turn(&mut self) -> Option<Paused> {
+        let is_due = |taken: Instant| taken.elapsed() >= 2 * SLICE;
+        let takes_long = self.fresh.is_empty() || self.long_taken.is_none_or(is_due);
+        if takes_long && !self.long.is_empty() {
+            self.long_taken = Some(Instant::now());
+            return self.long.pop_front();
+        }
+        self.fresh.pop_front()
+    }
+
+    /// While memory is short: a run that is about to end or that others wait for, or else the
+    /// oldest, unless the others have their turn.
+    fn take_favoured(&mut self) -> Option<Paused> {
+        let (used, limit) = (heap_bytes(), heap_limit());
+        if used <= limit / 2 {
+            return None;
+        }
+        let is_turn = self.last_turn.is_none_or(|(at, used_then)| {
+            at.elapsed()
+                >= match used > used_then {
+                    true if used > limit / 4 * 3 => TURN_WHILE_FULL,
+                    true => TURN_WHILE_HIGH,
+                    false => 2 * SLICE,
+                }
+        });
+        if is_turn {
+            self.last_turn = Some((Instant::now(), used));
+            self.was_turn_fresh ^= true;
+            let fresh = self.was_turn_fresh.then(|| self.fresh.pop_front());
+            return fresh.flatten().or_else(|| self.long.pop_front());
+        }
+        let rank = |it: &Paused| {
+            (
+                !it.stopper.watch.is_stopped(),
+                !it.stopper.watch.writes(),
+                it.run,
+            )
+        };
+        let all = self.long.iter().chain(&self.fresh).enumerate();
+        let (at, _) = all.min_by_key(|(_, paused)| rank(paused))?;
+        match at.checked_sub(self.long.len()) {
+            Some(at) => self.fresh.remove(at),
+            None => self.long.remove(at),
+        }
     }
 }
 

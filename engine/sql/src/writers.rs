@@ -38,10 +38,11 @@ impl Writers {
         Arc::clone(&self.0.entry(id).or_default().users)
     }
 
-    /// Drops the writers of databases that have no sessions left.
-    pub(super) fn forget_unused(&mut self) {
-        self.0
-            .retain(|_, writer| Arc::strong_count(&writer.users) > 1);
+    /// Drops the writer of a database that has no sessions left.
+    pub(super) fn forget_if_unused(&mut self, id: DatabaseId) {
+        if (self.0.get(&id)).is_some_and(|writer| Arc::strong_count(&writer.users) == 1) {
+            self.0.remove(&id);
+        }
     }
 
     /// Takes a database's writer, which `connect` opens if there is none. `None` if it is in use on

@@ -1,5 +1,8 @@
 //! Runs seeds of the soak test, each in a process and a mount namespace of its own.
 
+#[path = "../../../engine/src/allocator.rs"]
+mod allocator;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -11,9 +14,6 @@ use std::{fs, thread};
 use clap::Parser;
 use humantime::parse_duration;
 use ringlite_tests::soak::plan::Plan;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run clusters with all features under load and faults, and check them at the end
 ///
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     // This binary is also the default `ringlite`, whose first argument is a command.
     let first = std::env::args().nth(1);
     if first.is_some_and(|first| !first.starts_with('-')) {
-        return ringlite::cli::main();
+        return ringlite::cli::main_with_allocator(allocator::return_memory_promptly);
     }
     let arguments = Arguments::parse();
     let has_passed = match arguments.child {

@@ -39,6 +39,8 @@ impl Databases {
     pub(super) fn new(directory: PathBuf, temporary: &Path, memory_bytes: usize) -> Databases {
         let mut options = VfsOptions::new(directory, temporary);
         options.transaction_memory_bytes = memory_bytes;
+        // Several databases take turns.
+        options.open_files_max = 2;
         Databases {
             sql: Sql::with_options(options).expect("SQLite"),
             filings: BTreeMap::new(),
@@ -146,7 +148,7 @@ impl Databases {
             let done = Input::Checkpointed {
                 database,
                 end: filing.end,
-                is_hindered: filing.lacks_room || self.sql.is_pinned(database),
+                is_hindered: filing.lacks_room || self.sql.is_pin_oldest(database),
                 has_unverified_pages: (self.sql.database(database))
                     .is_ok_and(|it| it.has_unverified_pages()),
             };

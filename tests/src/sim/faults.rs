@@ -140,13 +140,16 @@ impl Cluster {
         self.strike_disk(at);
     }
 
-    /// Idle sessions lose their connections. It draws no random number, since nothing may change.
+    /// Idle sessions lose their connections, and idle databases their WAL indexes. It draws no
+    /// random number, since nothing may change.
     fn run_short_of_memory(&mut self, at: usize) {
         if let Some(process) = &mut self.nodes[at].process
             && self.now.is_multiple_of(MEMORY_SHORTAGE_INTERVAL)
         {
             let suspended = process.databases.sql.release_idle_connections();
             self.tally.add(Kind::SessionSuspended, suspended as u64);
+            let rested = process.databases.sql.rest_all_idle_databases();
+            self.tally.add(Kind::DatabaseRested, rested as u64);
         }
     }
 

@@ -598,7 +598,7 @@ impl Node {
                 configuration,
                 databases,
                 writes,
-            } => (self.disk).save_manifest((base, owed), configuration, databases, writes),
+            } => (self.disk).save_manifest((base, owed), configuration, databases.to_vec(), writes),
             Effect::SendSnapshot { to, head } => self.snapshots.push((to, head)),
             Effect::SnapshotEnded { outcome } => self.snapshot_outcome = Some(outcome),
             Effect::SetMembers { members } => {

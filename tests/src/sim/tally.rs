@@ -105,6 +105,7 @@ kinds! {
     RestRejected "statements rejected after their transaction's rollback",
     BorrowedConnection "transactions in threads of the program",
     SessionSuspended "idle sessions whose connections were closed",
+    DatabaseRested "idle databases whose WAL indexes were freed",
     ReadInThread "reads in threads of the program",
     ReadBesideStandstill "of these, while the core stood still",
     FollowerRead "reads on another node, after it caught up",

@@ -35,6 +35,8 @@ pub struct Setup {
     pub short_log: bool,
     /// Whether checkpoints and WAL restarts happen all the time.
     pub small_wal: bool,
+    /// If greedy clients run: the value of `--memory`, which is the smallest possible.
+    pub scarce_memory_bytes: Option<u64>,
 }
 
 /// One fault of an episode.
@@ -115,6 +117,7 @@ impl Setup {
             fine_retention,
             short_log: random.bool(),
             small_wal: seed % 4 == 1,
+            scarce_memory_bytes: (seed % 4 == 3).then_some(u64::from(shards) * (48 << 20)),
         }
     }
 }

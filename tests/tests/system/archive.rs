@@ -8,6 +8,7 @@ mod failover;
 mod full_disk;
 mod litestream;
 mod lost_objects;
+mod many_databases;
 mod restore_input;
 mod retention;
 mod timelines;

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ringlite::{Client, ClientOptions, Value};
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::process::{self, anonymous_bytes, anonymous_bytes_if_running};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const ROW_BYTES: u64 = 1_000;
@@ -24,13 +25,7 @@ impl Peaks {
     fn sample(&self) {
         while !self.is_over.load(Relaxed) {
             for (process, peak) in self.processes.lock().unwrap().iter().zip(&self.bytes) {
-                let status = std::fs::read_to_string(format!("/proc/{process}/status"));
-                let status = status.unwrap_or_default();
-                let line = status
-                    .lines()
-                    .find_map(|line| line.strip_prefix("RssAnon:"));
-                let kibibytes = line.and_then(|it| it.trim_end_matches("kB").trim().parse().ok());
-                peak.fetch_max(kibibytes.unwrap_or(0_u64) << 10, Relaxed);
+                peak.fetch_max(anonymous_bytes_if_running(*process).unwrap_or(0), Relaxed);
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -162,7 +157,7 @@ fn large_work_stays_within_the_setting() {
 #[test]
 #[ignore = "it takes minutes, and 30 GB of disk space"]
 fn two_gigabytes_stay_within_the_setting() {
-    assert!(peak_of_large_work("96MiB", 2_000_000_000, 500) < 96);
+    assert!(peak_of_large_work("64MiB", 2_000_000_000, 500) < 64);
 }
 
 fn small_node(directory: &Path) -> Nodes {
@@ -210,7 +205,7 @@ fn concurrent_sorts_spill_whatever_their_cache_size() {
             [[Value::Integer(5000)]]
         );
     };
-    std::thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(sort))));
+    std::thread::scope(|scope| (0..32).for_each(|_| drop(scope.spawn(sort))));
 }
 
 #[test]
@@ -239,4 +234,43 @@ fn a_request_that_cannot_fit_fails_alone() {
             .unwrap_err();
         assert!(error.to_string().contains("split it"), "{error}");
     }
+}
+
+/// Together they are ten times the memory for requests.
+#[test]
+fn large_requests_take_turns() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let barrier = std::sync::Barrier::new(40);
+    let send = || {
+        let mut client = connect(&nodes.addresses());
+        barrier.wait();
+        let length = client.query("SELECT length(?)", &[Value::Blob(vec![1; 2 << 20])]);
+        assert_eq!(length.unwrap().rows, [[Value::Integer(2 << 20)]]);
+    };
+    std::thread::scope(|scope| (0..40).for_each(|_| drop(scope.spawn(send))));
+}
+
+#[test]
+fn the_status_warns_before_connections_are_rejected() {
+    process::allow_descriptors();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let (address, mut operator) = (&nodes.addresses()[0], connect(&nodes.addresses()));
+    let open = || Client::connect_to(address).and_then(|mut it| it.leader().map(|_| it));
+    let mut clients = Vec::from_iter((0..700).map(|_| open().unwrap()));
+    let status = wait_until("a warning", || {
+        let status = operator.node_status().unwrap();
+        let warns = (status.warnings.iter()).any(|it| it.contains("memory for connections"));
+        warns.then_some(status).ok_or_else(String::new)
+    });
+    assert_eq!(status.memory.unwrap().consumers[0].name, "connections");
+    let error = (0..300).find_map(|_| open().map(|it| clients.push(it)).err());
+    assert!(error.unwrap().to_string().contains("--memory"));
+    assert!(anonymous_bytes(nodes.process_of(0)) < 32 << 20);
+    operator
+        .execute("INSERT INTO t VALUES (1, 1)", &[])
+        .unwrap();
+    drop(clients);
+    wait_until("a connection", || open().map_err(|it| it.to_string()));
 }

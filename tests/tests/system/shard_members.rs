@@ -1,7 +1,6 @@
 //! Changes of members that concern more than the first shard.
 
-use std::os::unix::fs::PermissionsExt as _;
-
+use ringlite::wire::Request;
 use ringlite::{Client, shard_of};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use serde_json::Value;
@@ -39,25 +38,27 @@ fn a_node_that_becomes_a_spare_gives_up_the_shard_that_it_leads() {
 }
 
 #[test]
-fn a_node_cannot_join_without_descriptors_for_the_databases_of_every_shard() {
+fn a_node_cannot_join_unless_it_allows_the_databases_of_every_shard() {
     let directory = directory();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--shards", "2"]);
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--shards", "2"]);
     let names = (0..).map(|number| format!("db{number}"));
     for name in names.filter(|name| shard_of(name, 2) == 1).take(17) {
         wait_until("a database", || {
             nodes.leader().open(&name).map_err(|it| it.to_string())
         });
     }
-    // An eighth of the descriptors is for databases: 16 for each shard.
-    let limited = directory.path().join("limited");
-    let script = format!("#!/bin/sh\nulimit -n 256\nexec '{PROGRAM}' \"$@\"\n");
-    std::fs::write(&limited, script).unwrap();
-    std::fs::set_permissions(&limited, std::fs::Permissions::from_mode(0o755)).unwrap();
-    nodes.set_program(limited.to_str().unwrap());
-    let joining = nodes.join();
-    wait_until("a refusal", || {
-        let words = nodes.words(joining);
-        let is_refused = words.contains("cannot join") && words.contains("file descriptors");
-        is_refused.then_some(()).ok_or(words)
-    });
+    // What version 0.3.0 sends with 256 file descriptors: 16 databases for each shard.
+    let join = Request::Join {
+        id: 0,
+        incarnation: 1,
+        failure_domain: 0,
+        weight: 0,
+        shards: 0,
+        address: "127.0.0.1:1".into(),
+        was_member: false,
+        databases_max: 32,
+        format_level_max: 10,
+    };
+    let error = nodes.leader().join(&join).unwrap_err().to_string();
+    assert!(error.contains("allows 16 databases"), "{error}");
 }

@@ -18,6 +18,8 @@ const CHECKS_PER_INTERVAL: u32 = 10;
 const SEEN_INTERVAL: Duration = Duration::from_hours(1);
 /// Limits the timelines that are maintained concurrently, whose listings are in memory.
 const LISTED_FILES_MAX: u64 = 70_000;
+/// An audit lists this many unchanged timelines, in rotation.
+const LISTED_IDLE_MAX: usize = 256;
 
 type Outcomes<'a> = Vec<(&'a Timeline, Result<()>)>;
 
@@ -100,7 +102,13 @@ fn audit(shard: &ShardBackup<'_>, manifest: &Manifest, rotation: &mut usize) -> 
         *rotation = 0;
     }
     let opened = Vec::from_iter(current.clone().skip(*rotation).take(audit::OPENED_MAX));
-    let outcomes = for_each(current, (shard, manifest, "audit"), |timeline| {
+    let count = current.clone().count();
+    let first = *rotation / audit::OPENED_MAX * LISTED_IDLE_MAX % count.max(1);
+    let listed = current.enumerate().filter_map(|(place, it)| {
+        let has_its_turn = (place + count - first) % count < LISTED_IDLE_MAX;
+        (has_its_turn || it.tip.moment > it.compacted || opened.contains(&it)).then_some(it)
+    });
+    let outcomes = for_each(listed, (shard, manifest, "audit"), |timeline| {
         audit::check(&list(shard, timeline)?, opened.contains(&timeline))
     });
     if !(outcomes.iter()).any(|(_, outcome)| matches!(outcome, Err(Error::Unreadable(_)))) {

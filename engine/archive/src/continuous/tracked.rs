@@ -208,11 +208,11 @@ impl Tracked {
     }
 
     /// The backup has the state that was read, as of `moment` if it had changed.
-    pub(super) fn committed(&mut self, moment: Moment, scratch: &Path) {
+    pub(super) fn committed(&mut self, moment: Moment) {
         if self.has_changed() {
             let content = self.checksums.fingerprint();
             self.tip = Some(Tip { moment, content });
         }
-        self.spooled = SpooledPages::new(scratch);
+        self.spooled.clear();
     }
 }

@@ -4,12 +4,15 @@
 //! database, and then commits them together in the manifest. No pin is held during a request.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, or};
-use ringlite_node::shard::backup::PinnedShard;
+use ringlite_node::shard::backup::{PinRequest, PinnedShard};
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::startup::NodeHandle;
+use ringlite_raft::LogIndex;
+use ringlite_replica::DatabaseId;
 use ringlite_runtime::boot_clock::uptime;
 use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 
@@ -62,6 +65,10 @@ pub(super) struct Writer<'a> {
     claimant: Claimant<'a>,
     /// By database id.
     databases: BTreeMap<u64, Tracked>,
+    /// They have taken note of all commits up to here.
+    tracked_index: LogIndex,
+    /// The manifest after the last round, if that has stored everything up to `tracked_index`.
+    complete: Weak<Manifest>,
     /// It outlives a failed upload, so that the next round reads only newer changes.
     spool: Option<Spool>,
     /// The moment of the last upload. A failed one may have taken the names of its files.
@@ -84,6 +91,8 @@ impl<'a> Writer<'a> {
             stopping,
             claimant: Claimant::new(shard, &node.data),
             databases: BTreeMap::new(),
+            tracked_index: LogIndex::ZERO,
+            complete: Weak::new(),
             spool: None,
             attempted: Moment(0),
             has_store_failed: false,
@@ -190,15 +199,22 @@ impl<'a> Writer<'a> {
 
     fn forget(&mut self) {
         (self.databases, self.spool) = (BTreeMap::new(), None);
+        (self.tracked_index, self.complete) = (LogIndex::ZERO, Weak::new());
     }
 
     fn back_up(&mut self) -> Result<Duration> {
-        let context = self.shard.context;
         let manifest = self.shard.manifest().ok_or(Error::Unavailable)?;
+        if let Some(complete_at) = self.confirm_unchanged(&manifest)? {
+            return Ok(complete_at);
+        }
         let open = manifest.timelines.iter().filter(|it| it.end.is_none());
         let continued: HashMap<_, _> = (open.clone().filter_map(|it| Some((it.id?, it)))).collect();
         // Another writer may have continued a timeline meanwhile.
-        (self.databases).retain(|id, it| it.tip() == continued.get(id).map(|it| it.tip));
+        let is_outdated =
+            |id: &u64, it: &mut Tracked| it.tip() != continued.get(id).map(|it| it.tip);
+        if self.databases.extract_if(.., is_outdated).count() > 0 {
+            self.tracked_index = LogIndex::ZERO;
+        }
         let state = match self.read(&continued) {
             // The database was dropped, or the node has lost its leadership.
             Err(Error::Database(VfsError::Removed { .. } | VfsError::RolledBack { .. })) => {
@@ -211,7 +227,8 @@ impl<'a> Writer<'a> {
         let has_ended = |it: &Timeline| !it.is_omitted && !it.id.is_some_and(exists);
         let has_news = manifest.oldest().is_none() || open.clone().any(has_ended);
         let uploaded = self.upload(&continued, stamp)?;
-        if has_news || !uploaded.is_empty() {
+        let has_news = has_news || !uploaded.is_empty();
+        if has_news {
             let exists = |id| self.databases.contains_key(&id);
             self.shard.update(|current| {
                 // Maintenance may have found a timeline damaged meanwhile.
@@ -230,10 +247,35 @@ impl<'a> Writer<'a> {
             }
         }
         for tracked in self.databases.values_mut() {
-            tracked.committed(stamp.moment, &context.scratch);
+            tracked.committed(stamp.moment);
         }
         self.spool = None;
+        if !has_news {
+            self.complete = Arc::downgrade(&manifest);
+        }
         Ok(state.complete_at)
+    }
+
+    /// The uptime up to which the backup is complete, if neither the shard nor the manifest has
+    /// changed since a round without news. An idle shard then needs no work for each database.
+    fn confirm_unchanged(&mut self, manifest: &Arc<Manifest>) -> Result<Option<Duration>> {
+        let complete = std::mem::take(&mut self.complete);
+        if !complete.ptr_eq(&Arc::downgrade(manifest)) {
+            return Ok(None);
+        }
+        let (state, _) = self.pin_state(self.changes_only())?;
+        if state.index != self.tracked_index.0 {
+            return Ok(None);
+        }
+        self.complete = complete;
+        Ok(Some(state.complete_at))
+    }
+
+    fn changes_only(&self) -> PinRequest {
+        PinRequest {
+            changed_since: self.tracked_index,
+            others: Vec::new(),
+        }
     }
 
     fn stamp(&self, manifest: &Manifest, state: State) -> Stamp {
@@ -335,9 +377,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Confirms and pins the committed state. Only databases with unread pages stay pinned. Also
-    /// returns whether there is anything to read or upload.
-    fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
+    /// Confirms and pins the committed state.
+    fn pin_state(&self, wanted: PinRequest) -> Result<(State, PinnedShard)> {
         let (handle, complete_at) = (&self.shard.handle, uptime());
         let pinned = block_on(async {
             // Without a quorum, the applied state is still committed, and the newest there is.
@@ -349,22 +390,48 @@ impl<'a> Writer<'a> {
             } else if !handle.readers.leadership().is_serving() {
                 drop(handle.catch_up(None).await);
             }
-            query(&handle.commands, ShardCommand::PinDatabases)
-                .await
-                .ok()?
-                .ok()
+            query(&handle.commands, |reply| {
+                ShardCommand::PinDatabases(wanted, reply)
+            })
+            .await
+            .ok()?
+            .ok()
         });
         let (time, taken_at) = (Moment::now(), uptime());
         let pinned = pinned.filter(|_| taken_at - complete_at <= PIN_TIME_MAX);
-        let PinnedShard {
-            applied,
-            applied_term,
-            databases,
-        } = pinned.ok_or(Error::Unavailable)?;
-        let pins: BTreeMap<_, _> = (databases.into_iter().map(|(id, pin)| (id.0.0, pin))).collect();
-        self.databases.retain(|id, _| pins.contains_key(id));
-        let mut unread = Vec::new();
-        for (id, pin) in pins {
+        let pinned = pinned.ok_or(Error::Unavailable)?;
+        let state = State {
+            index: pinned.applied.0,
+            term: pinned.applied_term,
+            complete_at,
+            time,
+            taken_at,
+        };
+        Ok((state, pinned))
+    }
+
+    /// Pins the databases that have changed or have unread pages, and forgets the dropped ones.
+    fn pin_changed(&mut self) -> Result<(State, PinnedShard)> {
+        let unread = (self.databases.iter()).filter(|(_, it)| it.has_unread_pages());
+        let (state, pinned) = self.pin_state(PinRequest {
+            others: unread.map(|(id, _)| DatabaseId(LogIndex(*id))).collect(),
+            ..self.changes_only()
+        })?;
+        let new = (pinned.databases.keys()).filter(|id| !self.databases.contains_key(&id.0.0));
+        if self.databases.len() + new.count() == pinned.count {
+            return Ok((state, pinned));
+        }
+        drop(pinned);
+        let (state, all) = self.pin_state(PinRequest::default())?;
+        (self.databases).retain(|id, _| all.databases.contains_key(&DatabaseId(LogIndex(*id))));
+        Ok((state, all))
+    }
+
+    /// Takes note of the committed state. Only databases with unread pages stay pinned. Also
+    /// returns whether there is anything to read or upload.
+    fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
+        let ((state, pinned), mut unread) = (self.pin_changed()?, Vec::new());
+        for (DatabaseId(LogIndex(id)), pin) in pinned.databases {
             let tracked = self.databases.entry(id).or_insert_with(|| {
                 let tip = continued.get(&id).map(|timeline| timeline.tip);
                 Tracked::new(&pin, tip, &self.shard.context.scratch)
@@ -382,18 +449,8 @@ impl<'a> Writer<'a> {
         }
         let is_behind = |it: &Tracked| !it.is_aligned() || it.has_changed();
         let has_changes = !unread.is_empty() || self.databases.values().any(is_behind);
-        let (index, term) = (applied.0, applied_term);
-        Ok((
-            State {
-                index,
-                term,
-                complete_at,
-                time,
-                taken_at,
-            },
-            unread,
-            has_changes,
-        ))
+        self.tracked_index = pinned.applied;
+        Ok((state, unread, has_changes))
     }
 
     /// Compares the databases that were read for the first time with their timelines.

@@ -82,6 +82,12 @@ impl SpooledPages {
         spool.check()
     }
 
+    /// Forgets all pages.
+    pub(crate) fn clear(&mut self) {
+        self.numbers = PageSet::default();
+        self.offsets.clear();
+    }
+
     /// Forgets the pages above `page_count`.
     pub(crate) fn truncate(&mut self, page_count: u32) {
         self.numbers.truncate(page_count);

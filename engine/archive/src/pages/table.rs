@@ -35,6 +35,10 @@ impl PageTable {
         }
     }
 
+    pub(super) fn clear(&mut self) {
+        (self.path, self.block, self.bytes, self.is_modified) = (None, 0, Vec::new(), false);
+    }
+
     pub(super) fn get(&mut self, number: PageNumber) -> io::Result<u64> {
         self.entry(number).map(|entry| u64::from_le_bytes(*entry))
     }

@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use ringlite_replica::rows::Value;
 use ringlite_sql::changes::{Change, ChangeCursor, ChangedTable};
+use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_syntax::table_change::TableChange;
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension as _, params};
@@ -140,6 +141,9 @@ impl Mirror {
             Change::Row { table, old, new } => {
                 let layout = self.layout_of(table);
                 let [old, new] = [old, new].map(|row| Some(Row::new(&layout, row.as_ref()?)));
+                // The change has its own copy of each.
+                let bytes: usize = old.iter().chain(&new).map(|row| row.json.len()).sum();
+                let _memory = Charge::new(Consumer::Webhook, 2 * bytes);
                 let event = Event {
                     table: &table.name,
                     old: old.as_ref(),

@@ -119,6 +119,32 @@ fn ten_thousand_databases_fit() {
     assert_eq!(decode(&bytes), Some((stamp(1), large)));
 }
 
+/// If this fails, the format has changed and needs a new version.
+#[test]
+fn the_records_of_many_idle_databases_do_not_change_with_their_index() {
+    let at = |index| {
+        let file = |id| DatabaseFile {
+            id: DatabaseId(LogIndex(id)),
+            applied: LogIndex(index),
+            target: LogIndex(index),
+            digest: Some(ContentDigest(id)),
+            ..manifest().databases.remove(0)
+        };
+        let databases = (1..=65).map(file).collect();
+        let many = Manifest {
+            databases,
+            ..manifest()
+        };
+        let bytes = encode(&stamp(1), &many);
+        assert_eq!(u32_at(&bytes, 8), Some(5));
+        bytes[HEADER_BYTES + 32..u32_at(&bytes, 12).unwrap() as usize - CRC_BYTES].to_vec()
+    };
+    let (before, after) = (at(7), at(9));
+    let start = [9, 1, u64::MAX, u64::MAX].map(u64::to_le_bytes);
+    assert_eq!(after[..32], *start.as_flattened());
+    assert_eq!(before[8..], after[8..]);
+}
+
 #[test]
 fn any_bit_flip_or_truncation_is_detected() {
     let bytes = encode(&stamp(5), &manifest());
@@ -239,11 +265,15 @@ fn any_manifest() -> impl Strategy<Value = Manifest> {
             name,
             page_size: PageSize::new(1 << page_size).expect("a page size"),
             applied: LogIndex(one.min(other)),
-            target: LogIndex(one.max(other)),
+            target: LogIndex(if other % 2 == 0 {
+                one.min(other)
+            } else {
+                one.max(other)
+            }),
             digest: digest.map(ContentDigest),
             is_incomplete: one % 3 == 0,
         });
-    let databases = prop::collection::vec(database, 0..40);
+    let databases = prop::collection::vec(database, 0..100);
     let fixed = any::<(u64, u64, u64, u64, bool)>();
     (fixed, 0..8u64, databases).prop_map(|(fixed, voters, databases)| {
         let (index, term, segment, owed, installs) = fixed;

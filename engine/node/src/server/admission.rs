@@ -1,5 +1,5 @@
-//! Limits client connections to the available file descriptors, minus a reserve for databases,
-//! other files and peer links.
+//! Limits client connections to the memory for them, and to the available file descriptors, minus a
+//! reserve for databases, other files and peer links.
 
 use std::cell::Cell;
 use std::io::Result;
@@ -13,14 +13,14 @@ use rustix::process::{Resource, getrlimit};
 
 use ringlite_runtime::executor::ignore_unless_tcp;
 use ringlite_runtime::machine::requirements;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Charge, Reservation};
 
 /// The node reserves at least this many descriptors, or three eighths of all.
 const OWN_DESCRIPTORS_MIN: usize = 96;
 /// The databases may take a quarter of all.
 const DATABASES_SHARE: usize = 4;
-/// A database has a file, and one of checksums.
-const DESCRIPTORS_PER_DATABASE: usize = 2;
+/// The memory of an idle connection with TLS.
+const CONNECTION_BYTES: usize = 20 << 10;
 /// A connection is closed if it has not identified its protocol within this time.
 pub(super) const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
 /// TCP keepalive: a connection that has been silent for this long is probed, and closed if it does
@@ -46,9 +46,9 @@ fn descriptors_of_process() -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// How many databases the process has descriptors for.
-pub(crate) fn databases_max() -> usize {
-    descriptors_of_process() / DATABASES_SHARE / DESCRIPTORS_PER_DATABASE
+/// How many files of databases the process may keep open.
+pub(crate) fn database_files_max() -> usize {
+    descriptors_of_process() / DATABASES_SHARE
 }
 
 /// Counts and limits the connections of all shards of a node.
@@ -121,6 +121,7 @@ impl Admission {
         Place {
             admission: Arc::clone(self),
             is_client: AtomicBool::new(false),
+            memory: Cell::default(),
             request: Cell::default(),
         }
     }
@@ -130,6 +131,7 @@ impl Admission {
 pub struct Place {
     admission: Arc<Admission>,
     is_client: AtomicBool,
+    memory: Cell<Option<Charge>>,
     /// The memory of the request that is being served, if that is large.
     request: Cell<Reservation>,
 }
@@ -141,6 +143,13 @@ impl Place {
     /// The message for a client beyond the limit.
     pub(super) fn count_as_client(&self) -> std::result::Result<(), String> {
         let admission = &self.admission;
+        let memory = Charge::for_connection(CONNECTION_BYTES).map_err(|_| {
+            format!(
+                "this node has {} clients, the maximum that its memory allows: close some, or \
+                 start it with a higher --memory",
+                admission.clients()
+            )
+        })?;
         let clients = admission.clients.fetch_add(1, Ordering::SeqCst);
         if clients >= admission.clients_max {
             admission.clients.fetch_sub(1, Ordering::SeqCst);
@@ -150,6 +159,7 @@ impl Place {
                 admission.clients_max, admission.descriptors
             ));
         }
+        self.memory.set(Some(memory));
         self.is_client.store(true, Ordering::SeqCst);
         Ok(())
     }

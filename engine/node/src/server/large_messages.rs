@@ -9,7 +9,7 @@ use ringlite_replica::{Error, request::TransactionState};
 
 use ringlite_protocol::{Dialect, FrameHeader, Request, Response, WireError};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Reservation, idle_buffer_bytes_max};
 use ringlite_sql::workers::SQL_BYTES_MAX;
 
 /// Up to this size a message is converted on the event loop, which takes about a millisecond.
@@ -49,6 +49,12 @@ impl Body {
             open_sql: header.sql_offset(),
             reservation: Reservation::default(),
         })
+    }
+
+    /// Waits for its turn among the large requests. It is in memory twice while it is decoded.
+    pub(super) async fn admitted(mut self, bytes: usize) -> Self {
+        self.reservation = Reservation::for_request(2 * bytes).await;
+        self
     }
 
     /// Appends a chunk, unless the request can no longer be served.
@@ -225,9 +231,7 @@ fn budget_exhausted(bytes: usize) -> IoError {
 
 /// Returns the buffer of a response that has been sent, emptied, if it is small enough to keep.
 pub(super) async fn recycle(mut buffer: Vec<u8>) -> Vec<u8> {
-    /// Enough for a batch of rows.
-    const KEPT_BYTES_MAX: usize = 256 << 10;
-    if buffer.capacity() <= KEPT_BYTES_MAX {
+    if buffer.capacity() <= idle_buffer_bytes_max() {
         buffer.clear();
         return buffer;
     }

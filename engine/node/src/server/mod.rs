@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use admission::GREETING_TIME_MAX;
 pub use admission::Place;
-pub(crate) use admission::{Admission, databases_max};
+pub(crate) use admission::{Admission, database_files_max};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 use handoff::MovedConnection;
 pub(crate) use handoff::{Handoff, HandoffReceiver};

@@ -3,6 +3,7 @@
 //! A backup has the state at one applied index. Its pages are located at the start, and then read
 //! on the blocking pool in slices, which bounds memory.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,30 +29,43 @@ const SLICE_PAUSE: Duration = Duration::from_millis(1);
 /// The pauses continue for this long after a commit.
 const PACED_TIME: Duration = Duration::from_millis(100);
 
-/// All databases of a shard, pinned at one applied index.
+/// Selects the databases that the continuous backup has to read.
+#[derive(Default)]
+pub struct PinRequest {
+    /// All that entries after this one have created or changed.
+    pub changed_since: LogIndex,
+    /// Further ones.
+    pub others: Vec<DatabaseId>,
+}
+
+/// Databases of a shard, pinned at one applied index.
 pub struct PinnedShard {
     /// The applied index.
     pub applied: LogIndex,
     /// The term of the entry at that index, if it is still known.
     pub applied_term: Option<u64>,
-    /// The pinned state of each database.
-    pub databases: Vec<(DatabaseId, Pin)>,
+    /// The pinned state of at least the requested databases.
+    pub databases: BTreeMap<DatabaseId, Pin>,
+    /// The number of all databases.
+    pub count: usize,
 }
 
 impl PinnedShard {
-    /// Pins the committed state of every database.
-    pub(super) fn pin(replica: &Replica, sql: &Sql) -> Result<Self> {
+    pub(super) fn pin(replica: &Replica, sql: &Sql, wanted: &PinRequest) -> Result<Self> {
         let incomplete = || Error::busy(BusyReason::DatabaseIncomplete);
-        let all = replica.all_databases();
-        let pins = all.ok_or_else(incomplete)?.into_iter().map(|status| {
+        let changed = replica.databases_changed_since(wanted.changed_since);
+        let others = (wanted.others.iter()).filter_map(|id| replica.database_of(*id));
+        let all = changed.ok_or_else(incomplete)?.into_iter().chain(others);
+        let pins = all.map(|status| {
             let pin = sql.database(status.id)?.pin(&status.commit_point);
             Ok((status.id, pin.map_err(|_| incomplete())?))
         });
-        let applied = replica.status().applied;
+        let applied = replica.serves_at().0;
         Ok(Self {
             applied,
             applied_term: replica.term_at(applied),
             databases: pins.collect::<Result<_>>()?,
+            count: replica.database_count(),
         })
     }
 }
@@ -84,7 +98,7 @@ impl Backup {
         shard.with_replica(|replica| replica.check_whole(name))?;
         // Everything acknowledged before the confirmation is committed here.
         let (status, applied) =
-            shard.with_replica(|replica| (replica.database(name), replica.status().applied));
+            shard.with_replica(|replica| (replica.database(name), replica.serves_at().0));
         let status = status.ok_or_else(|| {
             Error::misuse(
                 rusqlite::ffi::SQLITE_NOTFOUND,
@@ -147,7 +161,7 @@ impl Backup {
 
     fn schedule_next_slice(&mut self) {
         let now = Instant::now();
-        let applied = self.shard.with_replica(|replica| replica.status().applied);
+        let applied = self.shard.with_replica(|replica| replica.serves_at().0);
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.paced_until = now + PACED_TIME;
         }

@@ -31,8 +31,8 @@ const CATCH_UP_SLICES: usize = 16;
 const SYNC_PAGES: usize = 512;
 /// The pause before the next slice of a checkpoint that is ahead of its schedule.
 const SLICE_PAUSE: Duration = Duration::from_millis(5);
-/// The delay before a checkpoint is retried on a full disk.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before a checkpoint is retried on a full disk, or without its file.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a checkpoint has not completed.
 enum Failure {
@@ -78,7 +78,7 @@ impl Checkpoints {
         database: DatabaseId,
         ends: &[(LogIndex, CommitPoint)],
     ) {
-        let is_pinned = sql.is_pinned(database);
+        let is_pinned = sql.is_pin_oldest(database);
         let begun = match sql.begin_checkpoint(database, ends) {
             Ok(begun) => begun,
             Err(error) => return self.halt.database_failed(&error),
@@ -104,7 +104,14 @@ impl Checkpoints {
                 Err(Failure::Write(VfsError::Removed { .. })) => (None, true),
                 Err(Failure::Write(error)) if error.is_disk_full() => {
                     this.report_full_disk(&error);
-                    executor::sleep(FULL_DISK_PAUSE).await;
+                    executor::sleep(RETRY_PAUSE).await;
+                    (None, true)
+                }
+                // The file was deleted or moved while it was closed, which has its own warning.
+                Err(Failure::Write(VfsError::Io {
+                    operation: "open", ..
+                })) => {
+                    executor::sleep(RETRY_PAUSE).await;
                     (None, true)
                 }
                 Err(Failure::Write(error) | Failure::Sync(error)) => {

@@ -11,7 +11,7 @@ use ringlite_replica::{
 };
 
 use super::Shard;
-use super::backup::{Backup, PinnedShard};
+use super::backup::{Backup, PinRequest, PinnedShard};
 use super::long_work::LongWork;
 use super::pending_requests::{Replied, Requester};
 use super::readers::ReadDatabase;
@@ -63,6 +63,8 @@ pub enum ShardCommand {
     },
     /// Requests the replica's status.
     Status(flume::Sender<Status>),
+    /// The same without the names of the databases.
+    Summary(flume::Sender<Status>),
     /// Requests the times of the stages of a commit.
     Stages(flume::Sender<Vec<StageTimes>>),
     /// Requests the causes of the slowest commits.
@@ -105,7 +107,7 @@ pub enum ShardCommand {
         chunks: flume::Sender<Result<BackupChunk>>,
     },
     /// Pins what this node has applied, for the continuous backup.
-    PinDatabases(flume::Sender<Result<PinnedShard>>),
+    PinDatabases(PinRequest, flume::Sender<Result<PinnedShard>>),
     /// Requests the term of a log entry.
     TermAt(LogIndex, flume::Sender<Option<u64>>),
     /// Replies when the disk has taken the chunks of restores that have arrived so far.
@@ -165,6 +167,7 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::CloseSession(_)
             | ShardCommand::Interrupt(_)
             | ShardCommand::Status(_)
+            | ShardCommand::Summary(_)
             | ShardCommand::Stages(_)
             | ShardCommand::SlowCommits(_)
             | ShardCommand::LongWork(_)
@@ -175,7 +178,7 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
             | ShardCommand::HasBeenUsed(_)
-            | ShardCommand::PinDatabases(_)
+            | ShardCommand::PinDatabases(..)
             | ShardCommand::TermAt(..)
             | ShardCommand::AwaitRestoreWrites(_)
             | ShardCommand::CheckNewcomer { .. }
@@ -207,7 +210,8 @@ impl Shard {
                 ShardCommand::CloseSession(session) => self.push(Input::SessionClosed { session }),
                 ShardCommand::Interrupt(session) => self.push(Input::Interrupted { session }),
                 ShardCommand::Read { name, reply } => drop(reply.send(self.read_database(&name))),
-                ShardCommand::Status(reply) => drop(reply.send(self.published_status())),
+                ShardCommand::Status(reply) => drop(reply.send(self.published(self.status()))),
+                ShardCommand::Summary(reply) => drop(reply.send(self.published(self.summary()))),
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
                 ShardCommand::SlowCommits(reply) => drop(reply.send(self.slow_commits())),
                 ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),
@@ -225,14 +229,14 @@ impl Shard {
                     _ = to.send(self.with_replica(Replica::has_been_used));
                 }
                 ShardCommand::Backup { database, chunks } => {
-                    let backup = back_up(Rc::clone(self), database, false, chunks);
-                    executor::spawn(backup).detach();
+                    executor::spawn(back_up(Rc::clone(self), database, false, chunks)).detach();
                 }
                 ShardCommand::LocalBackup { database, chunks } => {
-                    let backup = back_up(Rc::clone(self), database, true, chunks);
-                    executor::spawn(backup).detach();
+                    executor::spawn(back_up(Rc::clone(self), database, true, chunks)).detach();
                 }
-                ShardCommand::PinDatabases(reply) => drop(reply.send(self.pin_databases())),
+                ShardCommand::PinDatabases(wanted, to) => {
+                    drop(to.send(self.pin_databases(&wanted)))
+                }
                 ShardCommand::TermAt(index, reply) => {
                     let _ = reply.send(self.with_replica(|replica| replica.term_at(index)));
                 }

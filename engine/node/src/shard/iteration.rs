@@ -100,15 +100,14 @@ impl Shard {
             self.members.report_fast_links();
             self.publisher.report_fences();
             let has_requests = !self.waiters.borrow().is_empty();
-            timer.wait(&self.clock, self.status(), has_requests).await;
+            timer.wait(&self.clock, self.summary(), has_requests).await;
             self.repairs.start_new();
             self.disk.measure();
             (self.capture_support).update(&self.replica, &self.peers, &self.shards);
             (self.health).update(&self.replica, &self.peers, &self.shards);
             self.snapshot_receiver.tick();
             self.readers.expire_waiting();
-            self.readers.trim_idle_connections();
-            self.sql.borrow_mut().trim_idle_connections();
+            self.watch_memory();
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);
             self.paused_runs.tick();
@@ -120,6 +119,24 @@ impl Shard {
                 self.writer.tick();
                 self.replica.push_quietly(Input::Tick);
             }
+        }
+    }
+
+    /// Frees what is idle, and reports the rest.
+    fn watch_memory(&self) {
+        let mut sql = self.sql.borrow_mut();
+        self.readers.trim_idle_connections();
+        if sql.has_many_awake_databases() {
+            self.readers.close_idle_databases();
+        }
+        sql.trim_idle_connections();
+        sql.rest_idle_databases();
+        sql.count_memory();
+        if self.place().is_first() {
+            if let Some(trim) = ringlite_sql::memory::due_trim() {
+                executor::spawn(executor::unblock(trim)).detach();
+            }
+            (self.memory_warning).update(self.peers.identity().node, &self.shards);
         }
     }
 

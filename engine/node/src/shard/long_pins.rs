@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ringlite_replica::DatabaseId;
+use ringlite_replica::{DatabaseId, Input};
 use ringlite_runtime::executor;
 use ringlite_sql::PinnedPages;
 
@@ -38,7 +38,9 @@ async fn watch(replica: ReplicaHandle, id: DatabaseId, pages: Weak<PinnedPages>)
             if !std::mem::replace(&mut has_warned, true) {
                 warn!("a backup or a digest keeps the WAL in memory, beyond its limit: {error}");
             }
+            replica.step(Input::PinWaits(true));
             executor::sleep(RETRY_PAUSE).await;
+            replica.step(Input::PinWaits(false));
         }
     }
 }

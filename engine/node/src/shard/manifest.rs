@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ringlite_log::{Log, LogStart, LogWriter, Manifest, ManifestFile};
 use ringlite_raft::{Configuration, LogIndex};
@@ -53,7 +54,7 @@ impl ManifestStore {
         sql: &Sql,
         (base, owed): (LogIndex, LogIndex),
         configuration: Configuration,
-        databases: Vec<DatabaseFile>,
+        databases: Arc<Vec<DatabaseFile>>,
         writes: SavedWrites,
     ) {
         if self.halt.is_raised() {
@@ -66,7 +67,7 @@ impl ManifestStore {
             owed,
             installs: false,
             configuration,
-            databases,
+            databases: Vec::new(),
             writes,
         };
         let file = self.take_file();
@@ -79,7 +80,7 @@ impl ManifestStore {
             {
                 return store.halt.database_failed(&error);
             }
-            if store.write(file, &manifest).await {
+            if store.write(file, &manifest, databases).await {
                 store.replica.push(Input::ManifestSaved);
             }
         })
@@ -113,7 +114,8 @@ impl ManifestStore {
                 .raise(format!("cannot install a snapshot: {error}"));
         }
         manifest.installs = false;
-        if self.write(file, &manifest).await {
+        let databases = Arc::new(std::mem::take(&mut manifest.databases));
+        if self.write(file, &manifest, databases).await {
             info!("a snapshot up to {} was installed", head.base.index);
             self.replica.push(Input::SnapshotInstalled);
         }
@@ -136,8 +138,13 @@ impl ManifestStore {
     }
 
     /// Returns whether the manifest is durable. A failure halts the shard.
-    async fn write(&self, mut file: ManifestFile, manifest: &Manifest) -> bool {
-        if let Err(error) = file.save(manifest).await {
+    async fn write(
+        &self,
+        mut file: ManifestFile,
+        manifest: &Manifest,
+        databases: Arc<Vec<DatabaseFile>>,
+    ) -> bool {
+        if let Err(error) = file.save_with(manifest, databases).await {
             self.halt
                 .raise(format!("cannot save the manifest: {error}"));
             return false;

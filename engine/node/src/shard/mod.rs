@@ -30,6 +30,7 @@ mod long_pins;
 pub(crate) mod long_work;
 mod manifest;
 mod members;
+mod memory_warning;
 mod pages;
 mod paused_runs;
 pub mod pending_requests;
@@ -68,6 +69,7 @@ use handles::{ShardHandle, Shards};
 use long_work::ChunkWriters;
 use manifest::ManifestStore;
 use members::{CaptureSupport, DuplicateDetector, Health, Members};
+use memory_warning::MemoryWarning;
 use paused_runs::PausedRuns;
 use pending_requests::Waiting;
 use publisher::Publisher;
@@ -127,6 +129,7 @@ pub struct Shard {
     scouts: Rc<Scouts>,
     digests: Digests,
     times: CommitTimes,
+    memory_warning: MemoryWarning,
 
     // Time, and the state that other threads see.
     clock: Clock,
@@ -207,6 +210,7 @@ impl Shard {
             manifest: ManifestStore::new(disk.manifest, &log, &replica, &halt),
             checkpoints: Checkpoints::new(place, &log, &times.checkpoint_writes, &replica, &halt),
             times,
+            memory_warning: MemoryWarning::default(),
             chunk_writers: ChunkWriters::new(&replica, &sql),
             bases: BaseReader::new(&replica, &peers),
             disk: DiskMonitor::new(place, peers.identity().node, &log, &replica, &shards),
@@ -335,6 +339,14 @@ impl Shard {
         Status {
             leader: self.leader(),
             ..self.with_replica(Replica::status)
+        }
+    }
+
+    /// The same without the names of the databases.
+    pub(crate) fn summary(&self) -> Status {
+        Status {
+            leader: self.leader(),
+            ..self.with_replica(Replica::summary)
         }
     }
 

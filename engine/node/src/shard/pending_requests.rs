@@ -341,6 +341,9 @@ impl Shard {
         reply: Result<Reply>,
         transaction: TransactionState,
     ) {
+        if ringlite_sql::memory::limit_bytes().is_some() {
+            self.sql.borrow_mut().release_rows(request.session);
+        }
         let Some(waiting) = self.waiters.borrow_mut().remove(&request) else {
             return;
         };

@@ -5,17 +5,19 @@
 //! current its data is. The connections know each database's committed position themselves
 //! (`ringlite_vfs::Database::show_committed`).
 
+mod database;
 mod freshness;
 mod interrupts;
 mod threads;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+pub use database::ReadDatabase;
+use database::{AwaitedRead, SharedReader};
 use freshness::Freshness;
 use interrupts::Interrupts;
 use ringlite_replica::request::StopReason;
@@ -28,163 +30,17 @@ use ringlite_replica::{
 use threads::{JOBS_MAX, Threads};
 
 use super::leadership::Leadership;
-use super::watches::Watch;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_runtime::boot_clock;
 use ringlite_runtime::deadline;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::direct::Direct;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Pressure, Reservation};
 use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
-use ringlite_sql::settings::Environment;
-use ringlite_sql::{Access, HeapUse, RunLimits};
+use ringlite_sql::{Access, LONG_IDLE_TIME, RunLimits};
 
-/// The idle connections that are kept for each database.
-const READERS_KEPT: usize = 16;
 /// How often a read starts, if rollbacks invalidate its connection.
 const ATTEMPTS: usize = 3;
-
-/// A database, with the connections that read it.
-pub struct ReadDatabase {
-    id: DatabaseId,
-    handle: ringlite_vfs::Database,
-    environment: Environment,
-    watch: Arc<Watch>,
-    idle: Mutex<Vec<SharedReader>>,
-    /// The current read of each connection.
-    slots: Mutex<Vec<Weak<ReadSlot>>>,
-}
-
-/// A connection that successive reads use.
-struct SharedReader {
-    reader: Reader,
-    slot: Arc<ReadSlot>,
-}
-
-/// The current read of a connection, which other threads can stop.
-struct ReadSlot {
-    stopper: ReadStopper,
-    /// The read, and since when it runs.
-    read: Mutex<Option<(RequestId, Instant)>>,
-}
-
-/// Other threads can stop the read while this exists.
-struct Running(Arc<ReadSlot>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        lock(&self.0.read).take();
-    }
-}
-
-/// Interrupts a read on another thread when its future is dropped.
-struct AwaitedRead {
-    database: Arc<ReadDatabase>,
-    read: RequestId,
-}
-
-impl Drop for AwaitedRead {
-    fn drop(&mut self) {
-        self.database.interrupt(self.read);
-    }
-}
-
-impl ReadDatabase {
-    /// A database without readers yet: their connections are opened on demand.
-    pub fn new(
-        id: DatabaseId,
-        handle: ringlite_vfs::Database,
-        environment: Environment,
-        watch: Arc<Watch>,
-    ) -> Self {
-        Self {
-            id,
-            handle,
-            environment,
-            watch,
-            idle: Mutex::default(),
-            slots: Mutex::default(),
-        }
-    }
-
-    /// A restore gives a database a new id.
-    pub fn id(&self) -> DatabaseId {
-        self.id
-    }
-
-    /// Notifies of its changes. Unlike the database, it may be held while waiting.
-    pub fn watch(&self) -> &Arc<Watch> {
-        &self.watch
-    }
-
-    /// Where its readers put temporary files.
-    pub fn temporary_directory(&self) -> Arc<Path> {
-        Arc::clone(&self.environment.temporary_directory)
-    }
-
-    /// Whether a corrupt page has been found in it, and is not repaired yet.
-    pub fn is_corrupt(&self) -> bool {
-        self.handle.damage().is_some()
-    }
-
-    /// Interrupts a read, if it is running.
-    pub fn interrupt(&self, read: RequestId) {
-        self.stop(|running, _| running == read, ReadStopper::interrupt);
-    }
-
-    /// Stops the running reads that `is_selected` selects.
-    fn stop(&self, is_selected: impl Fn(RequestId, Instant) -> bool, stop: impl Fn(&ReadStopper)) {
-        for slot in lock(&self.slots).iter().filter_map(Weak::upgrade) {
-            // The lock prevents a later read from being stopped instead.
-            let read = lock(&slot.read);
-            if read.is_some_and(|(read, since)| is_selected(read, since)) {
-                stop(&slot.stopper);
-            }
-        }
-    }
-
-    /// A connection for a read. One that a rollback has invalidated would still report its old
-    /// schema.
-    fn take_reader(&self) -> Result<SharedReader> {
-        while let Some(idle) = { lock(&self.idle).pop() } {
-            if !idle.reader.is_ended() {
-                return Ok(idle);
-            }
-        }
-        let mut reader = Reader::connect(self.id, &self.handle)?;
-        reader.follow(&self.environment)?;
-        let slot = Arc::new(ReadSlot {
-            stopper: reader.stopper(),
-            read: Mutex::default(),
-        });
-        let mut slots = lock(&self.slots);
-        slots.retain(|slot| slot.strong_count() > 0);
-        slots.push(Arc::downgrade(&slot));
-        Ok(SharedReader { reader, slot })
-    }
-
-    fn put_back(&self, reader: SharedReader) {
-        let is_worth_keeping = reader.reader.is_as_new() && HeapUse::now() != HeapUse::High;
-        let mut idle = lock(&self.idle);
-        if idle.len() < READERS_KEPT && is_worth_keeping {
-            idle.push(reader);
-        }
-    }
-
-    /// Drops the connections that a rollback has invalidated.
-    fn forget_ended(&self) {
-        // This releases their references to the WAL's previous epoch.
-        lock(&self.idle).retain(|idle| !idle.reader.is_ended());
-    }
-}
-
-impl SharedReader {
-    fn begin(&mut self, read: RequestId, access: Option<Access>) -> Running {
-        self.reader.run_for(access);
-        *lock(&self.slot.read) = Some((read, Instant::now()));
-        Running(Arc::clone(&self.slot))
-    }
-}
 
 /// A read that waits for an index to be applied. Dropping this makes the read fail.
 struct WaitingRead {
@@ -210,6 +66,8 @@ pub struct Readers {
     alone_until: AtomicU64,
     /// Others hold one only during a read, because it keeps the database's file open.
     databases: Mutex<HashMap<String, Arc<ReadDatabase>>>,
+    /// When they were last searched for idle ones.
+    searched_at: Mutex<Instant>,
     interrupts: Interrupts,
     write_ids: WriteIds,
     waiting: Mutex<Vec<WaitingRead>>,
@@ -229,6 +87,7 @@ impl Readers {
             freshness: Freshness::new(),
             alone_until: AtomicU64::new(0),
             databases: Mutex::default(),
+            searched_at: Mutex::new(Instant::now()),
             interrupts: Interrupts::default(),
             // The keys of the hasher come from the operating system.
             write_ids: WriteIds::new(RandomState::new().hash_one(())),
@@ -341,13 +200,24 @@ impl Readers {
         self.keep_waiting(|waiting| Instant::now() < waiting.deadline);
     }
 
-    /// Closes the idle connections if SQLite's heap is short. Called at each tick.
+    /// Closes the idle connections if memory is short. Called at each tick.
     pub(crate) fn trim_idle_connections(&self) {
-        if HeapUse::now() == HeapUse::High {
+        if Pressure::now() == Pressure::High {
             let databases = lock(&self.databases);
-            // An extension's code must not run on the event loop.
-            let plain = databases.values().filter(|it| !it.handle.has_extensions());
-            let idle = Vec::from_iter(plain.flat_map(|it| std::mem::take(&mut *lock(&it.idle))));
+            let idle = Vec::from_iter(databases.values().flat_map(|it| it.take_idle_readers()));
+            drop((databases, idle));
+        }
+    }
+
+    /// Closes the databases that have not been read for a long time.
+    pub(crate) fn close_idle_databases(&self) {
+        let mut searched_at = lock(&self.searched_at);
+        if searched_at.elapsed() >= LONG_IDLE_TIME {
+            *searched_at = Instant::now();
+            let mut databases = lock(&self.databases);
+            let idle =
+                databases.extract_if(|_, it| it.has_stayed_idle() && Arc::strong_count(it) == 1);
+            let idle = Vec::from_iter(idle);
             drop((databases, idle));
         }
     }
@@ -383,7 +253,7 @@ impl Readers {
     /// Ends the reads of a database that have run for at least `time`.
     pub(crate) fn end_reads(&self, id: DatabaseId, time: Duration, reason: StopReason) {
         for database in lock(&self.databases).values() {
-            if database.id == id {
+            if database.id() == id {
                 let is_old = |_, since: Instant| since.elapsed() >= time;
                 database.stop(is_old, |read| read.end_snapshot(reason));
             }
@@ -403,15 +273,13 @@ impl Readers {
     /// Calls `visit` for each connection.
     pub(super) fn for_each_stopper(&self, mut visit: impl FnMut(&ReadStopper)) {
         for database in lock(&self.databases).values() {
-            for slot in lock(&database.slots).iter().filter_map(Weak::upgrade) {
-                visit(&slot.stopper);
-            }
+            database.for_each_stopper(&mut visit);
         }
     }
 
     /// Removes a dropped database, whose name may be reused.
     pub(crate) fn forget(&self, id: DatabaseId) {
-        lock(&self.databases).retain(|_, database| database.id != id);
+        lock(&self.databases).retain(|_, database| database.id() != id);
     }
 
     /// Removes all databases, because a snapshot has replaced them.

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::MemberRole;
-use ringlite_replica::{BusyReason, DatabaseId, Error, NodeAddress, Replica, Result};
+use ringlite_replica::{BusyReason, DatabaseId, Error, Input, NodeAddress, Replica, Result};
 use ringlite_vfs::{FileCheck, PageNumber, VfsError};
 
 use super::halt::Halt;
@@ -226,9 +226,10 @@ impl Repairs {
                 }
             };
             let FetchedPages { applied, pages } = fetched;
-            await_applied(&self.replica, applied)
-                .await
-                .map_err(|error| failed(&error.to_string()))?;
+            self.replica.step(Input::PinWaits(true));
+            let awaited = await_applied(&self.replica, applied).await;
+            self.replica.step(Input::PinWaits(false));
+            awaited.map_err(|error| failed(&error.to_string()))?;
             missing.retain(|number| pages.iter().all(|(page, _)| page != number));
             let written = executor::unblock_write(move || {
                 let pages: Vec<(PageNumber, &[u8])> = pages

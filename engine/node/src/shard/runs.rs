@@ -10,10 +10,10 @@ use ringlite_runtime::executor;
 use ringlite_runtime::slow_commits::Cause;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::workers::WorkerEvent;
-use ringlite_sql::{Paused, Started};
+use ringlite_sql::{Paused, Started, memory};
 
 use super::fetch::Continuation;
-use super::pending_requests::Waiter;
+use super::pending_requests::{Waiter, Waiting};
 use super::{Shard, time_of};
 
 impl Shard {
@@ -27,6 +27,13 @@ impl Shard {
         }
         if work == Work::Borrow {
             return self.lend(request, may_write);
+        }
+        // The reply may wait for a quorum, and a connection counts it only afterwards.
+        let is_local = |it: &Waiting| matches!(it.waiter, Waiter::Local(_));
+        if memory::limit_bytes().is_some()
+            && self.waiters.borrow().get(&request).is_some_and(is_local)
+        {
+            self.sql.borrow_mut().count_next_rows();
         }
         let started_at = Instant::now();
         self.trace(request, Cause::Sql, started_at);

@@ -16,7 +16,7 @@ use ringlite_runtime::slow_commits::SlowCommits;
 use ringlite_runtime::stages::StageTimes;
 use ringlite_runtime::tls::Stream;
 
-use super::backup::PinnedShard;
+use super::backup::{PinRequest, PinnedShard};
 use super::long_work::{self, LongWork};
 use super::members::{self, RecoveredMembers, settings};
 use super::snapshots::Sent;
@@ -43,10 +43,10 @@ impl Shard {
         entries.collect()
     }
 
-    /// Publishes the current impairments, so that they match the status, which it returns.
-    pub(super) fn published_status(&self) -> ringlite_replica::Status {
+    /// Publishes the current impairments, so that they match the `status`, which it returns.
+    pub(super) fn published(&self, status: ringlite_replica::Status) -> ringlite_replica::Status {
         (self.handle()).set_impairments(self.with_replica(Replica::impairments));
-        self.status()
+        status
     }
 
     /// The latency of each stage of this shard's commits.
@@ -69,8 +69,8 @@ impl Shard {
         self.snapshot_sender.progress()
     }
 
-    pub(super) fn pin_databases(&self) -> Result<PinnedShard, Error> {
-        self.with_replica(|replica| PinnedShard::pin(replica, &self.sql.borrow()))
+    pub(super) fn pin_databases(&self, wanted: &PinRequest) -> Result<PinnedShard, Error> {
+        self.with_replica(|replica| PinnedShard::pin(replica, &self.sql.borrow(), wanted))
     }
 
     /// Waits until the received chunks of all restores are on disk. So a client sends no faster

@@ -6,17 +6,18 @@ use ringlite_replica::{BusyReason, Error, Status, follows};
 
 use super::commands::{ShardCommand, query};
 use super::handles::{ShardHandle, Shards};
-use ringlite_protocol::status::{NodeStatus, ShardStatus};
+use ringlite_protocol::status::{MemoryConsumer, MemoryStatus, NodeStatus, ShardStatus};
 use ringlite_runtime::executor;
+use ringlite_sql::memory::{self, Consumer};
 
 /// How long the other shards may take to adopt a membership change.
 const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
 const ALIGN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl ShardHandle {
-    /// Returns `None` if the shard is not running.
+    /// The status without the names of the databases; `None` if the shard is not running.
     pub async fn status(&self) -> Option<Status> {
-        query(&self.commands, ShardCommand::Status).await.ok()
+        query(&self.commands, ShardCommand::Summary).await.ok()
     }
 
     /// The format level that the shard has reached; `None` if it is not running.
@@ -52,7 +53,7 @@ impl Shards {
         let deadline = Instant::now() + ALIGN_TIME_MAX;
         let count = self.all().map_or(0, <[_]>::len);
         loop {
-            let shards = self.query(ShardCommand::Status).await;
+            let shards = self.query(ShardCommand::Summary).await;
             if shards.len() == count && shards.iter().all(|shard| follows(shard, &shards[0])) {
                 return Ok(());
             }
@@ -60,6 +61,20 @@ impl Shards {
                 return Err(Error::busy(BusyReason::ShardsLagging));
             }
             executor::sleep(ALIGN_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The memory account, which all nodes of the process share.
+    pub fn memory(&self) -> MemoryStatus {
+        let mut consumers = Vec::from(Consumer::ALL.map(|it| MemoryConsumer {
+            name: it.name().to_owned(),
+            bytes: it.bytes() as u64,
+        }));
+        consumers.retain(|it| it.bytes > 0);
+        consumers.sort_by_key(|it| std::cmp::Reverse(it.bytes));
+        MemoryStatus {
+            limit_bytes: memory::limit_bytes().map(|bytes| bytes as u64),
+            consumers,
         }
     }
 

@@ -60,7 +60,7 @@ impl NodeHandle {
     }
 
     pub(super) fn shard_statuses(&self) -> Result<Vec<Status>> {
-        block_on(self.query_all(ShardCommand::Status))
+        block_on(self.query_all(ShardCommand::Summary))
     }
 
     /// Waits until each shard has a leader that is serving.
@@ -111,7 +111,8 @@ impl NodeHandle {
         let start = Instant::now();
         let deadline = deadline::after(timeout);
         loop {
-            if let Some(leader) = self.status().and_then(|status| status.leader) {
+            let status = block_on(query(&self.commands, ShardCommand::Summary)).ok();
+            if let Some(leader) = status.and_then(|status| status.leader) {
                 return Ok(leader);
             }
             if Instant::now() >= deadline || self.commands.is_closed() || !is_wanted() {

@@ -20,7 +20,7 @@ use tracing::Span;
 use super::certificate_checks;
 use super::error::{NodeError, settings, stopped};
 use super::forming::form;
-use super::memory::ShardMemory;
+use super::memory::{self, ShardMemory};
 use super::settings::ShardSettings;
 use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners, ManagedNode};
 use crate::shard::commands::{Commands, ShardCommand, reject_until_stopped};
@@ -343,6 +343,8 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
         // to the size that a node can hold in memory.
         options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
     }
+    let files_max = server::database_files_max() / directory.place().count as usize;
+    options.open_files_max = options.open_files_max.min(files_max);
     options.extensions.clone_from(&setup.extensions);
     options
 }
@@ -528,7 +530,8 @@ fn replica_config(
     config.shard = place;
     config.address_syntax = AddressSyntax::of(setup.transport.has_dialer());
     config.options = setup.settings.cluster;
-    config.databases_max = (server::databases_max() / place.count as usize).max(1);
+    config.databases_max =
+        usize::from(memory::databases_max(&setup.settings)) / place.count as usize;
     config.snapshot_ticks = shard::ticks(setup.settings.read_time);
     config.write_wait_ticks = shard::ticks(setup.settings.write_wait);
     config.write_idle_ticks = shard::ticks(setup.settings.idle_time);

@@ -1,7 +1,7 @@
-//! Divides the `memory` setting among the parts of a node that hold data.
+//! Sizes the buffers and the WALs of each shard for the `memory` setting.
 //!
-//! The shares are upper limits, and no workload fills all of them at the same time. What they leave
-//! is for connections, thread stacks and memory that the allocator has not returned yet.
+//! These shares are upper limits, and no workload fills all of them at the same time. Everything
+//! else reserves from the [account](ringlite_sql::memory) of the process.
 
 use bytesize::ByteSize;
 use ringlite_replica::{Config, WAL_BYTES_DEFAULT};
@@ -11,11 +11,12 @@ use super::settings::ShardSettings;
 
 /// The least memory for each shard.
 pub(super) const SHARD_BYTES_MIN: u64 = 48 << 20;
+const DATABASES_MAX: u16 = 65_000;
+/// The part of the setting that allows one database. Idle ones then take at most a quarter of it.
+const BYTES_PER_DATABASE: u64 = 16 << 10;
 
-// Shares of the whole setting, as divisors. They apply to all nodes of the process together.
-const REQUESTS: u64 = 6;
-const SQLITE_HEAP: u64 = 3;
-const RECYCLED_PAGES: u64 = 96;
+/// A share of the whole setting, as a divisor. It applies to all nodes of the process together.
+const RECYCLED_PAGES: usize = 96;
 
 // Shares of one shard's part.
 /// A WAL may reach four times its size before writers stop.
@@ -99,12 +100,19 @@ impl<'a> ShardMemory<'a> {
     }
 }
 
+/// The most databases of a node. Their list has to fit into the head of a snapshot.
+pub(super) fn databases_max(settings: &ShardSettings) -> u16 {
+    let by_memory = (settings.memory_bytes).map_or(u64::MAX, |it| it / BYTES_PER_DATABASE);
+    u16::try_from(by_memory)
+        .unwrap_or(u16::MAX)
+        .min(DATABASES_MAX)
+}
+
 /// Lowers the limits that the nodes of this process share. They stay until the process ends.
 pub(super) fn limit_process(bytes: u64) {
-    let share = |divisor| usize::try_from(bytes / divisor).unwrap_or(usize::MAX);
-    ringlite_sql::memory::limit_budget(share(REQUESTS));
-    ringlite_sql::limit_heap(share(SQLITE_HEAP));
-    ringlite_vfs::limit_recycled_pages(share(RECYCLED_PAGES));
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    ringlite_sql::memory::set_limit(bytes);
+    ringlite_vfs::limit_recycled_pages(bytes / RECYCLED_PAGES);
 }
 
 #[cfg(test)]

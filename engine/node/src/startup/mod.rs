@@ -41,7 +41,7 @@ use self::shutdown::Stopping;
 pub use self::shutdown::{StopShards, StopStep};
 pub use self::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
-use crate::server::{self, Handoff, Listeners};
+use crate::server::{Handoff, Listeners};
 use crate::shard::handles::Shards;
 use ringlite_log::{Claim, ClaimReason, DataDirectory, Identity, Owner, SEGMENT_BYTES, set_aside};
 use ringlite_peers::joining::Introduction;
@@ -220,7 +220,7 @@ impl NodeSettings {
             address,
             failure_domain: self.failure_domain,
             weight: self.weight,
-            databases_max: Some(u16::try_from(server::databases_max()).unwrap_or(u16::MAX)),
+            databases_max: Some(memory::databases_max(&self.shard)),
             is_read_replica: self.read_replica,
             // The options are recorded later, once the node runs as a member.
             options: ClusterSettings::default(),

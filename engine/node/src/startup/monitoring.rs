@@ -55,6 +55,7 @@ impl NodeHandle {
             certificate_days_left: certificate_days_left(self.transport.tls().cloned()).await,
             backup: self.shards.backup(Account::NODE),
             webhook: self.shards.webhook(Account::NODE),
+            memory: Some(self.shards.memory()),
             warnings: self.shards.warnings(),
             cluster: self.shards.cluster(),
             ..NodeStatus::default()

@@ -236,7 +236,7 @@ impl Clients {
             }
             _ => None,
         };
-        for (database, state) in catalogue.iter() {
+        for (database, state) in catalogue.active() {
             if let Some((ticks, reason)) = limit_of(state) {
                 context.effects.push_back(Effect::EndReads {
                     database,

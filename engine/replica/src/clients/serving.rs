@@ -184,6 +184,7 @@ impl Clients {
     /// Ends transactions and requests that have idled or waited for too long.
     pub(crate) fn expire(&mut self, context: &mut Context, admission: &Admission<'_>) {
         self.expire_reservations(context, admission);
+        self.queues.forget_unused();
         self.expire_retries(context);
         self.reclaim_idle_connections(context, admission);
         self.stop_cancelled_runs(context);
@@ -206,10 +207,10 @@ impl Clients {
             }
             // These checkpoints will end, and a retry would not speed them up.
             if admission.is_checkpointing_large(database) {
-                let deadline = now + context.config.write_wait_ticks;
-                self.queues.postpone(database, deadline);
+                (self.queues).postpone(database, now, |_| context.config.write_wait_ticks);
             } else if admission.is_throttling(context, database) {
-                self.queues.restart_timeouts(database, now);
+                let of_writer = |it: &Parked| u64::from(it.opens_with.is_none()) * it.wait_ticks;
+                self.queues.postpone(database, now, of_writer);
             }
         }
         for parked in self

@@ -191,21 +191,22 @@ impl WriteQueues {
         queues.map(|(database, _)| *database).collect()
     }
 
-    /// Extends the deadlines of the requests that wait for a database to at least `deadline`.
-    pub(super) fn postpone(&mut self, database: DatabaseId, deadline: u64) {
+    /// Gives each request that waits for a database at least the `ticks` for it again.
+    pub(super) fn postpone(
+        &mut self,
+        database: DatabaseId,
+        now: u64,
+        ticks: impl Fn(&Parked) -> u64,
+    ) {
         let waiting = self.parked.values_mut();
         for parked in waiting.filter(|parked| parked.databases.contains(&database)) {
-            parked.deadline = parked.deadline.max(deadline);
+            parked.deadline = parked.deadline.max(now.saturating_add(ticks(parked)));
         }
     }
 
-    /// Gives each writer that waits for a database its whole busy timeout again.
-    pub(super) fn restart_timeouts(&mut self, database: DatabaseId, now: u64) {
-        for parked in self.parked.values_mut() {
-            if parked.opens_with.is_none() && parked.databases.contains(&database) {
-                parked.deadline = parked.deadline.max(now.saturating_add(parked.wait_ticks));
-            }
-        }
+    /// Forgets the queues that are not in use, so that idle databases cost no time.
+    pub(super) fn forget_unused(&mut self) {
+        (self.queues).retain(|_, queue| queue.holder.is_some() || !queue.waiting.is_empty());
     }
 
     /// Removes the waiting requests of a session.

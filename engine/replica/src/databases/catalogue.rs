@@ -1,4 +1,8 @@
 //! The catalogue of a shard's databases, with the commit position of each.
+//!
+//! Periodic work visits only the *active* databases. Any change of a database's state makes it
+//! active, until a tick finds it *quiet*: at most a small checkpoint is then left to do, for which
+//! it waits in a queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,10 +11,12 @@ use ringlite_vfs::{CommitPoint, ContentDigest, PageSize, WalPosition};
 
 use super::content::{FileStatus, LoggedDigests};
 use super::file::FileState;
-use crate::DatabaseId;
-use crate::Error;
+use super::listing::Listing;
+use super::staged_pages::StagedPages;
+use crate::context::Context;
 use crate::error::DROPPED;
 use crate::payload::DatabaseAct;
+use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error};
 
 /// One database as the replica sees it.
 #[derive(Debug)]
@@ -38,6 +44,10 @@ pub(crate) struct DatabaseState {
     pub(super) committed: Option<CommitPoint>,
     /// The state after each uncommitted entry of this leader that changes the database, by index.
     in_flight: VecDeque<(LogIndex, CommitPoint)>,
+    /// The applied index at which it was found quiet. `None` while it is active.
+    quiet_since: Option<LogIndex>,
+    /// While it is quiet: the tick at which its checkpoint is due, if it needs one.
+    checkpoint_at: Option<u64>,
 }
 
 /// The uncommitted data in a read snapshot. A greater value contains more.
@@ -108,18 +118,9 @@ impl DatabaseState {
             .or(self.committed)
     }
 
-    pub(super) fn proposed(&mut self, index: LogIndex, end: CommitPoint) {
-        self.in_flight.push_back((index, end));
-    }
-
     /// Advances to the commit index `up_to`. Returns the state after the newest entry that this
     /// commits, if there is one.
-    pub(super) fn commit(
-        &mut self,
-        up_to: LogIndex,
-        now: u64,
-        large_bytes: u64,
-    ) -> Option<CommitPoint> {
+    fn commit(&mut self, up_to: LogIndex, now: u64, large_bytes: u64) -> Option<CommitPoint> {
         let mut newest = None;
         while let Some((index, end)) = self.in_flight.front().copied()
             && index <= up_to
@@ -205,6 +206,28 @@ impl DatabaseState {
         self.file.is_blocked
     }
 
+    fn record(&self, id: DatabaseId, name: String) -> DatabaseFile {
+        DatabaseFile {
+            id,
+            name,
+            page_size: self.page_size,
+            applied: self.file.applied,
+            target: self.file.target,
+            digest: self.digests.at(self.file.applied),
+            is_incomplete: self.is_incomplete,
+        }
+    }
+
+    /// Whether nothing but a checkpoint concerns it, however much time passes.
+    fn is_settled(&self) -> bool {
+        self.status == FileStatus::Right
+            && !self.is_incomplete
+            && self.has_digest_in_file()
+            && self.digests.newest().is_some()
+            && self.in_flight.is_empty()
+            && self.file.is_settled()
+    }
+
     /// Forgets the entries in flight; true if there were any.
     pub(super) fn abandon_in_flight(&mut self) -> bool {
         let any = !self.in_flight.is_empty();
@@ -218,6 +241,14 @@ impl DatabaseState {
 pub(crate) struct Catalogue {
     by_id: BTreeMap<DatabaseId, DatabaseState>,
     by_name: BTreeMap<String, DatabaseId>,
+    active: BTreeSet<DatabaseId>,
+    pub(super) listing: Listing,
+    /// The others, each with the applied index at which it was found quiet.
+    quiet: BTreeSet<(LogIndex, DatabaseId)>,
+    /// Those of them that need a checkpoint, each with the tick at which it is due.
+    queued: BTreeSet<(u64, DatabaseId)>,
+    /// The databases that this leader's uncommitted entries change.
+    in_flight: Vec<DatabaseId>,
     /// This leader's uncommitted acts, in log order.
     pending: VecDeque<(LogIndex, DatabaseAct)>,
     /// The databases whose files are to be checked, each once this entry is applied.
@@ -239,16 +270,161 @@ impl Catalogue {
         self.by_id.get(&id)
     }
 
+    /// Makes the database active.
     pub(super) fn get_mut(&mut self, id: DatabaseId) -> Option<&mut DatabaseState> {
-        self.by_id.get_mut(&id)
+        let state = self.by_id.get_mut(&id)?;
+        if let Some(since) = state.quiet_since.take() {
+            self.quiet.remove(&(since, id));
+            if let Some(tick) = state.checkpoint_at.take() {
+                self.queued.remove(&(tick, id));
+            }
+            if self.listing.separate.insert(id) {
+                state.file.follow(self.listing.shared_index);
+            }
+            self.active.insert(id);
+        }
+        Some(state)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
+    /// All databases, of which there may be thousands.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
         self.by_id.iter().map(|(id, state)| (*id, state))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (DatabaseId, &mut DatabaseState)> {
-        self.by_id.iter_mut().map(|(id, state)| (*id, state))
+    /// The active databases. Each other one has a right file with a digest, and a small WAL.
+    pub(crate) fn active(&self) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
+        self.active.iter().map(|id| (*id, &self.by_id[id]))
+    }
+
+    /// The quiet databases that need a checkpoint, the next one first.
+    pub(super) fn queued(&self) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
+        self.queued.iter().map(|(_, id)| (*id, &self.by_id[id]))
+    }
+
+    pub(super) fn change_active(&mut self, mut change: impl FnMut(DatabaseId, &mut DatabaseState)) {
+        for id in &self.active {
+            if let Some(state) = self.by_id.get_mut(id) {
+                change(*id, state);
+            }
+        }
+    }
+
+    /// On each tick: finds the databases that have become quiet.
+    pub(crate) fn deactivate_quiet(&mut self, context: &Context) {
+        let config = &context.config;
+        self.active.retain(|id| {
+            let is_quiet = |it: &&mut DatabaseState| it.is_settled() && it.has_small_wal(config);
+            let Some(state) = self.by_id.get_mut(id).filter(is_quiet) else {
+                return true;
+            };
+            state.quiet_since = Some(context.applied);
+            self.quiet.insert((context.applied, *id));
+            state.checkpoint_at = state.file.due_at(config.checkpoint_ticks_max);
+            match state.checkpoint_at {
+                Some(tick) => _ = self.queued.insert((tick, *id)),
+                None => {
+                    state.in_flight.shrink_to_fit();
+                    state.file.free_memory();
+                }
+            }
+            false
+        });
+    }
+
+    /// The databases that entries after `index` may have created or changed.
+    pub(super) fn changed_since(&self, index: LogIndex) -> impl Iterator<Item = DatabaseId> {
+        let quiet = self.quiet.iter().rev();
+        let recent = quiet.take_while(move |(since, _)| *since > index);
+        self.active.iter().copied().chain(recent.map(|(_, id)| *id))
+    }
+
+    /// Advances the clean files to `bound`, and updates the listing. Returns the entry after which
+    /// a restart from the files needs the log.
+    pub(super) fn update_listing(&mut self, bound: LogIndex, staged: &StagedPages) -> LogIndex {
+        staged.databases().for_each(|id| _ = self.get_mut(id));
+        let (mut base, mut separate) = (bound, std::mem::take(&mut self.listing.separate));
+        separate.retain(|id| {
+            let Some(state) = self.by_id.get_mut(id) else {
+                return false;
+            };
+            if let Some(made_from) = state.made_from
+                && id.0 > bound
+            {
+                // Its creation is not durable in this node's log yet. A restart recreates it from
+                // the log alone.
+                base = base.min(made_from.prev());
+                return true;
+            }
+            // If its file is missing, the log must keep the entry that drops it.
+            if state.committed.is_some() {
+                let first = staged.first(*id).filter(|_| !mutation!(PagesAheadCutOff));
+                state
+                    .file
+                    .follow(first.map_or(bound, |first| bound.min(first.prev())));
+            }
+            base = base.min(state.file.applied);
+            state.digests.forget_before(state.file.applied);
+            let new = || state.record(*id, state.name.clone());
+            let record = self.listing.record(*id, new);
+            *record = state.record(*id, std::mem::take(&mut record.name));
+            let is_at_bound = (record.applied, record.target) == (bound, bound);
+            !(is_at_bound && state.file.is_clean() && state.quiet_since.is_some())
+        });
+        (self.listing.separate, self.listing.shared_index) = (separate, bound);
+        base
+    }
+
+    /// The number of databases, as committed.
+    pub(crate) fn count(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// # Panics
+    /// If periodic work would miss a database, which is a bug.
+    pub(crate) fn check_invariants(&self) {
+        for (id, state) in self.all() {
+            let is_listed = match state.quiet_since {
+                Some(since) => {
+                    let is_queued = |tick| self.queued.contains(&(tick, id));
+                    state.is_settled()
+                        && self.quiet.contains(&(since, id))
+                        && state.checkpoint_at.map_or(state.file.is_clean(), is_queued)
+                }
+                None => self.active.contains(&id),
+            };
+            let may_follow = state.quiet_since.is_some() && state.file.is_clean();
+            assert!(may_follow || self.listing.separate.contains(&id));
+            assert!(is_listed, "{state:?} would be overlooked");
+            assert!(!state.has_in_flight() || self.in_flight.contains(&id));
+        }
+    }
+
+    /// Records that this leader's entry `index` leaves a database at `end`.
+    pub(super) fn proposed(
+        &mut self,
+        id: DatabaseId,
+        index: LogIndex,
+        end: CommitPoint,
+    ) -> Option<&mut DatabaseState> {
+        if !self.in_flight.contains(&id) {
+            self.in_flight.push(id);
+        }
+        let state = self.get_mut(id)?;
+        state.in_flight.push_back((index, end));
+        Some(state)
+    }
+
+    /// Makes this leader's own entries up to `up_to` visible to readers on other threads.
+    pub(crate) fn show_committed(&mut self, context: &mut Context, up_to: LogIndex) {
+        self.in_flight.retain(|&database| {
+            let Some(state) = self.by_id.get_mut(&database) else {
+                return false;
+            };
+            if let Some(to) = state.commit(up_to, context.now, context.config.large_bytes) {
+                (context.effects).push_back(DatabaseEffect::ShowCommitted { database, to }.into());
+            }
+            state.has_in_flight()
+        });
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -349,16 +525,23 @@ impl Catalogue {
                 file,
                 committed: None,
                 in_flight: VecDeque::new(),
+                quiet_since: None,
+                checkpoint_at: None,
             },
         );
+        self.active.insert(id);
+        self.listing.separate.insert(id);
         true
     }
 
     /// Removes a database whose drop is committed. Returns its name, unless it was removed before.
     pub(super) fn remove(&mut self, id: DatabaseId) -> Option<String> {
-        self.by_id.remove(&id)?;
+        self.get_mut(id)?;
+        let name = self.by_id.remove(&id)?.name;
+        self.by_name.remove(&name);
+        self.active.remove(&id);
+        self.listing.remove(id);
         self.to_check.retain(|(_, of)| *of != id);
-        let (name, _) = self.by_name.extract_if(.., |_, of| *of == id).next()?;
         Some(name)
     }
 }

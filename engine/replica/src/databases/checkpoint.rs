@@ -5,12 +5,16 @@
 //! may be written (`target`). *Write*: another thread writes the pages. *Record*: the manifest
 //! records how far the file is complete (`applied`), and the log is compacted.
 //!
+//! Small checkpoints that are due at the same time form a *round*. They are written one after
+//! another, but announced and recorded together.
+//!
 //! Commits continue throughout. [Pacing](super::pacing) keeps checkpoints and writers in step.
 //!
 //! A large transaction takes long to write. Once announced, it is written in the background, and
 //! blocks neither writers nor the checkpoints of other databases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use ringlite_raft::LogIndex;
 
@@ -24,6 +28,8 @@ use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Effect};
 
 /// The delay before a checkpoint that readers have blocked is retried, in ticks.
 pub(super) const RETRY_TICKS: u64 = 10;
+/// The most checkpoints in a round.
+const ROUND_MAX: usize = 64;
 
 /// The progress of checkpoints.
 #[derive(Debug, Default)]
@@ -31,8 +37,12 @@ pub(crate) struct Checkpoints {
     stage: Stage,
     /// The log starts after this index, according to the last manifest.
     base: LogIndex,
-    /// The database that was served last. The others go first next time.
+    /// The databases of the current round whose writes have not begun.
+    round: VecDeque<DatabaseId>,
+    /// The last database that had its own round. The others go first next time.
     last: Option<DatabaseId>,
+    /// Whether the last round had small checkpoints.
+    were_small: bool,
     /// The databases that are being written in the background, each up to this entry if readers
     /// allow.
     background: BTreeMap<DatabaseId, Option<LogIndex>>,
@@ -46,8 +56,8 @@ pub(crate) struct Checkpoints {
 enum Stage {
     #[default]
     Idle,
-    /// The manifest is being saved with the target.
-    Announcing { database: DatabaseId },
+    /// The manifest is being saved with the targets of the round.
+    Announcing,
     /// The pages are being written and synced, up to the entry `newest` if readers allow.
     Writing {
         database: DatabaseId,
@@ -78,9 +88,9 @@ impl Checkpoints {
         matches!(self.stage, Stage::Idle) && self.background.is_empty()
     }
 
-    /// Whether the manifest is being saved with a target for this database.
+    /// Whether this database has a target, up to which it is about to be written.
     pub(super) fn is_announcing(&self, id: DatabaseId) -> bool {
-        matches!(self.stage, Stage::Announcing { database } if database == id)
+        self.round.contains(&id)
     }
 
     /// How the checkpoint of this database has begun, unless there is none or it is a large one.
@@ -128,11 +138,12 @@ pub(crate) enum Next {
 
 impl Databases {
     pub(crate) fn is_flushed(&self, context: &Context, speculation: &Speculation) -> bool {
-        let mut states = self.catalogue.iter().map(|(_, state)| state);
+        let mut states = self.catalogue.active().map(|(_, state)| state);
         context.is_flushing
             && self.checkpoints.is_idle()
             && !self.checkpoints.is_unrecorded
             && speculation.batch().is_empty()
+            && self.catalogue.queued().next().is_none()
             && states.all(|it| (it.file.is_clean() || it.is_wrong()) && !it.has_in_flight())
     }
 
@@ -145,22 +156,19 @@ impl Databases {
         match self.checkpoints.stage {
             // A snapshot is about to replace the files.
             Stage::Idle if self.snapshots.is_installing() => Next::Wait,
-            Stage::Idle => match self.next_due(context) {
-                Some(database) => {
-                    self.checkpoints.last = Some(database);
-                    self.announce(context, inputs, database)
-                }
+            Stage::Idle => match self.next_round(context) {
+                round if !round.is_empty() => self.announce(context, inputs, round),
                 // Checkpoints go first, since each of them also saves a manifest.
-                None if self.checkpoints.is_unrecorded => self.record(context, inputs),
-                None if self.is_log_too_long(context, inputs) => self.record(context, inputs),
-                None => Next::Wait,
+                _ if self.checkpoints.is_unrecorded => self.record(context, inputs),
+                _ if self.is_log_too_long(context, inputs) => self.record(context, inputs),
+                _ => Next::Wait,
             },
             Stage::Writing { database, .. } => {
-                let next = self.next_due(context);
-                self.checkpoints.has_backlog = next.is_some_and(|next| next != database);
+                let has_backlog = self.due(context).any(|(id, _)| id != database);
+                self.checkpoints.has_backlog = has_backlog;
                 Next::Wait
             }
-            Stage::Announcing { .. } | Stage::Recording => Next::Wait,
+            Stage::Announcing | Stage::Recording => Next::Wait,
         }
     }
 
@@ -174,36 +182,58 @@ impl Databases {
         context.applied.min(context.raft.durable()).min(whole)
     }
 
-    /// The next database that is due for a checkpoint. They are served round-robin, or a busy one
-    /// would starve the others and so block log compaction.
-    fn next_due(&self, context: &Context) -> Option<DatabaseId> {
-        let bound = self.checkpoint_bound(context);
-        let due = self.catalogue.iter().filter(|(id, state)| {
-            !self.checkpoints.is_checkpointing_large(*id) && is_due(context, state, bound)
+    /// The databases that are due for a checkpoint.
+    fn due(&self, context: &Context) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
+        let (bound, is_crowded) = (self.checkpoint_bound(context), self.pacing.is_crowded);
+        let next_queued = self.catalogue.queued().take(ROUND_MAX);
+        next_queued
+            .chain(self.catalogue.active())
+            .filter(move |(id, state)| {
+                !self.checkpoints.is_checkpointing_large(*id)
+                    && is_due(context, state, bound, is_crowded)
+            })
+    }
+
+    /// A database with many frames has its own round, since it is not pruned while it waits. Those
+    /// are served round-robin, and alternate with the small ones. Otherwise a busy one would starve
+    /// the others and so block log compaction.
+    fn next_round(&mut self, context: &Context) -> VecDeque<DatabaseId> {
+        let (small, others): (Vec<_>, Vec<_>) = self.due(context).partition(|(_, state)| {
+            state.pending_bytes() <= context.config.prune_bytes_max
+                && state.file.lacks_large().is_none()
         });
         let last = self.checkpoints.last;
-        (due.map(|(id, _)| id)).min_by_key(|id| (Some(*id) <= last, *id))
+        let other = (others.iter().map(|(id, _)| *id)).min_by_key(|id| (Some(*id) <= last, *id));
+        let small = VecDeque::from_iter(small.iter().take(ROUND_MAX).map(|(id, _)| *id));
+        let other = other.filter(|_| small.is_empty() || self.checkpoints.were_small);
+        self.checkpoints.were_small = other.is_none();
+        self.checkpoints.last = other.or(last);
+        other.map_or(small, |id| [id].into())
     }
 
     fn announce(
         &mut self,
         context: &mut Context,
         inputs: &mut CheckpointInputs<'_>,
-        database: DatabaseId,
+        round: VecDeque<DatabaseId>,
     ) -> Next {
-        let bound = self.checkpoint_bound(context);
-        let Some(state) = self.catalogue.get_mut(database) else {
-            return Next::Wait;
-        };
-        let target = state.file.ends_up_to(bound).last().map(|(index, _)| *index);
-        match target {
-            Some(target) if target > state.file.target && !mutation!(NoTarget) => {
-                state.file.target = target;
-                self.checkpoints.stage = Stage::Announcing { database };
-                self.save_manifest(context, inputs);
+        let (bound, mut has_new_target) = (self.checkpoint_bound(context), false);
+        for database in &round {
+            if let Some(state) = self.catalogue.get_mut(*database)
+                && let Some(target) = state.file.ends_up_to(bound).last().map(|(index, _)| *index)
+                && target > state.file.target
+                && !mutation!(NoTarget)
+            {
+                (state.file.target, has_new_target) = (target, true);
             }
-            // An earlier checkpoint, which readers blocked, has announced this target.
-            _ => self.write(context, database),
+        }
+        self.checkpoints.round = round;
+        if has_new_target {
+            self.checkpoints.stage = Stage::Announcing;
+            self.save_manifest(context, inputs);
+        } else {
+            // An earlier checkpoint, which readers blocked, has announced these targets.
+            self.write_next(context);
         }
         Next::Wait
     }
@@ -211,8 +241,8 @@ impl Databases {
     /// Continues once the manifest is durable.
     pub(crate) fn manifest_saved(&mut self, context: &mut Context) -> Next {
         match self.checkpoints.stage {
-            Stage::Announcing { database } => {
-                self.write(context, database);
+            Stage::Announcing => {
+                self.write_next(context);
                 Next::Wait
             }
             Stage::Recording => {
@@ -231,9 +261,20 @@ impl Databases {
         }
     }
 
+    /// Starts the next write of the round. Returns false if the round is over.
+    fn write_next(&mut self, context: &mut Context) -> bool {
+        self.checkpoints.stage = Stage::Idle;
+        while let Some(database) = self.checkpoints.round.pop_front() {
+            self.write(context, database);
+            if !matches!(self.checkpoints.stage, Stage::Idle) {
+                return true;
+            }
+        }
+        false
+    }
+
     fn write(&mut self, context: &mut Context, database: DatabaseId) {
         let checkpoint_bound = self.checkpoint_bound(context);
-        self.checkpoints.stage = Stage::Idle;
         let Some(state) = self.catalogue.get(database) else {
             return;
         };
@@ -291,7 +332,14 @@ impl Databases {
         self.request_prune(context, database);
         self.schedule_restart(context, database);
         if background.is_none() {
-            return self.record(context, inputs);
+            // On a full disk the others would fail too, and delay the compaction of the log.
+            if is_hindered && end.is_none() {
+                self.checkpoints.round.clear();
+            }
+            return match self.write_next(context) {
+                true => Next::Wait,
+                false => self.record(context, inputs),
+            };
         }
         self.checkpoints.is_unrecorded = true;
         Next::Advance
@@ -323,7 +371,7 @@ impl Databases {
         };
         let needed = self.needed_by_others(context, inputs);
         is_worth_it(needed, &context.log_window) && {
-            let (base, _) = self.files(context);
+            let base = self.base_of_files(context);
             is_worth_it(base.min(needed), &context.log_window)
         }
     }
@@ -373,14 +421,11 @@ impl Databases {
 
     /// The entry after which a restart from the database files needs the log, and the state of each
     /// file.
-    pub(super) fn files(&mut self, context: &Context) -> (LogIndex, Vec<DatabaseFile>) {
-        let bound = self.checkpoint_bound(context);
-        let mut base = bound;
-        // The received part of a restored file is durable only in the log.
-        if let Some(restore) = self.restores.oldest_restore() {
-            base = base.min(restore.prev());
-        }
-        let mut databases = Vec::new();
+    pub(super) fn files(&mut self, context: &Context) -> (LogIndex, Arc<Vec<DatabaseFile>>) {
+        (self.base_of_files(context), self.catalogue.listing.files())
+    }
+
+    fn base_of_files(&mut self, context: &Context) -> LogIndex {
         debug_assert!(
             !context
                 .effects
@@ -388,36 +433,11 @@ impl Databases {
                 .any(|effect| matches!(effect, Effect::Database(DatabaseEffect::Apply { .. }))),
             "the catalogue does not reflect an applied entry yet"
         );
-        for (id, state) in self.catalogue.iter_mut() {
-            if let Some(made_from) = state.made_from
-                && id.0 > bound
-            {
-                // Its creation is not durable in this node's log yet. A restart recreates it from
-                // the log alone.
-                base = base.min(made_from.prev());
-                continue;
-            }
-            // If its file is missing, the log must keep the entry that drops it.
-            if state.committed.is_some() {
-                let before = match self.staged.first(id) {
-                    Some(first) if !mutation!(PagesAheadCutOff) => first.prev(),
-                    _ => bound,
-                };
-                state.file.follow(bound.min(before));
-            }
-            base = base.min(state.file.applied);
-            state.digests.forget_before(state.file.applied);
-            databases.push(DatabaseFile {
-                id,
-                name: state.name.clone(),
-                page_size: state.page_size,
-                applied: state.file.applied,
-                target: state.file.target,
-                digest: state.digests.at(state.file.applied),
-                is_incomplete: state.is_incomplete,
-            });
-        }
-        (base, databases)
+        let bound = self.checkpoint_bound(context);
+        let base = self.catalogue.update_listing(bound, &self.staged);
+        // The received part of a restored file is durable only in the log.
+        let restore = self.restores.oldest_restore();
+        restore.map_or(base, |restore| base.min(restore.prev()))
     }
 }
 
@@ -427,7 +447,7 @@ pub(super) fn pending_log_bytes(context: &Context, state: &DatabaseState) -> u64
     oldest.map_or(0, |oldest| context.log_window.bytes_after(oldest.prev()))
 }
 
-fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
+fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex, is_crowded: bool) -> bool {
     let (file, config) = (&state.file, &context.config);
     if context.now < file.not_before {
         return false;
@@ -447,7 +467,8 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex) -> bool {
     let is_due = || {
         (waiting_bytes >= config.checkpoint_bytes && !state.postpones_checkpoint(config))
             || state.retained_bytes() >= state.wal_bytes_due(config)
-            || file.is_overdue(context.now, config.checkpoint_ticks_max)
+            || (file.due_at(config.checkpoint_ticks_max)).is_some_and(|tick| tick <= context.now)
+            || is_crowded
             || is_urgent(context, state)
     };
     waiting_bytes > 0 && is_due()

@@ -188,7 +188,7 @@ impl Catalogue {
 
     /// Schedules a check of the wrong files that were last checked before the index `applied`.
     pub(crate) fn recheck_wrong_files(&mut self, applied: LogIndex) {
-        let outdated = self.iter().filter(|(_, state)| {
+        let outdated = self.active().filter(|(_, state)| {
             matches!(state.status, FileStatus::Wrong { checked_at, .. } if checked_at < applied)
                 && state.digests.newest().is_some()
         });
@@ -198,12 +198,13 @@ impl Catalogue {
     }
 
     pub(crate) fn has_incomplete_file(&self) -> bool {
-        self.iter().any(|(_, state)| state.is_incomplete)
+        self.active().any(|(_, state)| state.is_incomplete)
     }
 
     /// Whether a file is known to be wrong, or is incomplete.
     pub(crate) fn has_wrong_file(&self) -> bool {
-        self.iter().any(|(_, it)| it.is_wrong() || it.is_incomplete)
+        self.active()
+            .any(|(_, it)| it.is_wrong() || it.is_incomplete)
     }
 
     fn wrong_file(&self, id: DatabaseId) -> Option<WrongFile> {
@@ -224,7 +225,7 @@ impl Catalogue {
     }
 
     pub(crate) fn wrong_files(&self) -> impl Iterator<Item = WrongFile> {
-        let wrong = self.iter().filter(|(_, state)| state.is_wrong());
+        let wrong = self.active().filter(|(_, state)| state.is_wrong());
         wrong.filter_map(|(id, _)| self.wrong_file(id))
     }
 }

@@ -82,14 +82,13 @@ impl FileState {
         self.committed_at = now;
     }
 
-    /// Whether pending pages are due for a checkpoint: after `idle_ticks` without a commit, or
-    /// several times that under a trickle of commits, which would otherwise write more for its
-    /// checkpoints than for its log.
-    pub(super) fn is_overdue(&self, now: u64, idle_ticks: u64) -> bool {
-        self.dirty_since.is_some_and(|since| {
-            now - since.max(self.committed_at) >= idle_ticks
-                || (now - since) / BUSY_DELAY_FACTOR >= idle_ticks
-        })
+    /// The tick at which pending pages are due for a checkpoint: after `idle_ticks` without a
+    /// commit, or several times that under a trickle of commits, which would otherwise write more
+    /// for its checkpoints than for its log.
+    pub(super) fn due_at(&self, idle_ticks: u64) -> Option<u64> {
+        let since = self.dirty_since?;
+        let if_idle = since.max(self.committed_at).saturating_add(idle_ticks);
+        Some(if_idle.min(since.saturating_add(idle_ticks.saturating_mul(BUSY_DELAY_FACTOR))))
     }
 
     /// Records that the entry `index`, with this many frames, is large.
@@ -110,6 +109,20 @@ impl FileState {
     /// Whether the file lacks nothing.
     pub(super) fn is_clean(&self) -> bool {
         self.ends.is_empty()
+    }
+
+    /// Whether it needs no repair, WAL restart or large checkpoint, and holds no writer back.
+    pub(super) fn is_settled(&self) -> bool {
+        self.large.is_empty()
+            && !self.has_unverified_pages
+            && !self.is_held
+            && self.frames_max.is_none()
+            && self.restart.due_at.is_none()
+    }
+
+    pub(super) fn free_memory(&mut self) {
+        self.ends.shrink_to_fit();
+        self.large.shrink_to_fit();
     }
 
     /// Whether the next checkpoint may need disk space.

@@ -11,6 +11,10 @@ use crate::context::Context;
 use crate::payload::{DatabaseAct, encode_act};
 use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error};
 
+/// How to let a node hold more databases.
+const REMEDY: &str = "raise its --memory, or if it runs a version before 0.4, its limit of file \
+                      descriptors (ulimit -n)";
+
 impl Catalogue {
     /// Proposes an act; `None` if Raft has stepped down in this iteration.
     pub(crate) fn propose_act(
@@ -33,8 +37,8 @@ impl Catalogue {
         self.check_one_more(context)
     }
 
-    /// Checks that every member has file descriptors for one more database. Once it is in the log,
-    /// each node must open it.
+    /// Checks that every member allows one more database. Once it is in the log, each node must
+    /// hold it.
     pub(crate) fn check_one_more(&self, context: &Context) -> Result<(), Error> {
         let own = (context.config.databases_max, context.raft.id().0);
         let members = context.members().into_iter();
@@ -47,16 +51,15 @@ impl Catalogue {
         Err(Error::misuse(
             ffi::SQLITE_CANTOPEN,
             format!(
-                "there are {databases_max} databases{}, the maximum that the limit of file \
-                 descriptors of node {node} allows: drop some, or start it with a higher limit \
-                 (ulimit -n)",
+                "there are {databases_max} databases{}, the maximum that node {node} allows: \
+                 drop some, or {REMEDY}",
                 shard_suffix(context,)
             ),
         ))
     }
 
-    /// Checks that a joining node has file descriptors for the existing databases.
-    pub(crate) fn check_has_descriptors(
+    /// Checks that a joining node allows the existing databases.
+    pub(crate) fn check_allows_all(
         &self,
         context: &Context,
         databases_max: u16,
@@ -68,8 +71,7 @@ impl Catalogue {
         Err(Error::misuse(
             ffi::SQLITE_CANTOPEN,
             format!(
-                "the node has file descriptors for {allowed} databases, and there are \
-                 {databases}{}: start it with a higher limit (ulimit -n)",
+                "the node allows {allowed} databases, and there are {databases}{}: {REMEDY}",
                 shard_suffix(context,)
             ),
         ))
@@ -151,7 +153,7 @@ pub(crate) fn check_name(context: &Context, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The number of databases in this shard that a node's reported descriptor limit allows.
+/// The number of databases in this shard that a node's reported limit allows.
 fn allowed_by(context: &Context, databases_max: u16) -> usize {
     match databases_max {
         0 | u16::MAX => usize::MAX,

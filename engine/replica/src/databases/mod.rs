@@ -7,6 +7,7 @@ mod digests;
 mod file;
 mod large;
 mod lifecycle;
+mod listing;
 mod pacing;
 mod parts;
 mod prune;
@@ -103,7 +104,7 @@ impl Databases {
 
     /// The first entry that is needed for large transactions which are not checkpointed yet.
     fn oldest_large(&self) -> Option<LogIndex> {
-        let files = self.catalogue.iter().map(|(_, state)| &state.file);
+        let files = self.catalogue.active().map(|(_, state)| &state.file);
         let lacking = files.filter(|file| file.lacks_large().is_some());
         let lacking = lacking.map(|file| file.applied.next());
         lacking.chain(self.staged.oldest()).min()
@@ -132,8 +133,7 @@ impl Databases {
         end: CommitPoint,
         digest_change: ContentDigest,
     ) {
-        if let Some(state) = self.catalogue.get_mut(id) {
-            state.proposed(last, end);
+        if let Some(state) = self.catalogue.proposed(id, last, end) {
             let digest = state.digests.newest().map(|before| before + digest_change);
             state.digests.note(last, digest);
         }
@@ -145,12 +145,12 @@ impl Databases {
         names.filter_map(|name| self.database(name)).collect()
     }
 
-    pub(crate) fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
-        if self.snapshots.is_switching() {
+    pub(crate) fn changed_since(&self, index: LogIndex) -> Option<Vec<DatabaseStatus>> {
+        if self.snapshots.is_switching() || !self.catalogue.active().all(|(_, it)| is_whole(it)) {
             return None;
         }
-        let names = self.catalogue.names();
-        names.map(|name| self.database(name)).collect()
+        let changed = self.catalogue.changed_since(index);
+        changed.map(|id| self.database_of(id)).collect()
     }
 
     /// The database of this name at this node's applied index, if there is one. Call it only
@@ -220,12 +220,12 @@ impl Databases {
         self.snapshots.stop_sending();
         // Their connections were closed at the proposal, which may have left commits to roll back.
         changed.extend(self.catalogue.abandon_pending());
-        for (id, state) in self.catalogue.iter_mut() {
+        self.catalogue.change_active(|id, state| {
             state.digests.forget_after(context.applied);
             if state.abandon_in_flight() {
                 changed.insert(id);
             }
-        }
+        });
         for database in changed {
             let state = self.catalogue.get(database);
             if let Some(to) = state.and_then(|state| state.committed)

@@ -5,6 +5,8 @@
 //! slowed down, the more the closer the WAL is to its limit. A follower delays the appends of its
 //! leader instead.
 
+use ringlite_vfs::WAL_INDEX_BYTES_MIN;
+
 use super::checkpoint::{is_urgent, pending_log_bytes};
 use super::{DatabaseState, Databases};
 use crate::DatabaseId;
@@ -55,8 +57,12 @@ pub(super) struct Pacing {
     throttled_ticks: u64,
     /// The last database in which applying has reached the limit.
     throttled_apply: Option<DatabaseId>,
+    /// The number of pins that wait for entries or for disk space.
+    waiting_pins: u32,
     /// Whether WALs that share their memory have together reached the limit for one.
     is_shared_memory_full: bool,
+    /// Whether so many of them are in use that their indexes matter. Checkpoints then do not wait.
+    pub(super) is_crowded: bool,
 }
 
 impl Pacing {
@@ -105,7 +111,8 @@ impl Databases {
         let Some(shared_bytes) = context.config.shared_wal_bytes else {
             return;
         };
-        let sizes = self.catalogue.iter().map(|(_, state)| state.excess_bytes());
+        let with_wals = || self.catalogue.active().chain(self.catalogue.queued());
+        let sizes = with_wals().map(|(_, state)| state.excess_bytes());
         let in_use = sizes.filter(|bytes| *bytes > 0);
         let (count, total) = in_use.fold((0, 0), |(count, total), it| (count + 1, total + it));
         let bytes = match total > 2 * shared_bytes {
@@ -114,9 +121,11 @@ impl Databases {
         };
         context.config.set_wal_bytes(bytes.min(shared_bytes));
         // One write to each of many databases can outpace the checkpoints, which run one at a time.
-        let unblocked = (self.catalogue.iter()).filter(|(_, state)| !state.file.is_held);
-        let freeable_bytes: u64 = unblocked.map(|(_, state)| state.excess_bytes()).sum();
-        self.pacing.is_shared_memory_full = freeable_bytes >= 4 * shared_bytes;
+        let unblocked = with_wals().filter(|(_, state)| !state.file.is_held);
+        let dirty = unblocked.filter(|(_, state)| !state.file.is_clean());
+        let freeable = dirty.map(|(_, state)| state.excess_bytes() + WAL_INDEX_BYTES_MIN);
+        self.pacing.is_shared_memory_full = freeable.sum::<u64>() >= 4 * shared_bytes;
+        self.pacing.is_crowded = count * WAL_INDEX_BYTES_MIN > shared_bytes;
     }
 
     /// Gives the writers of each database that is behind their allowance for one tick. At that
@@ -125,7 +134,7 @@ impl Databases {
         let pacing = &mut self.pacing;
         let ticks = pacing.checkpoint_ticks.max(pacing.throttled_ticks).max(1);
         let mut is_any_behind = false;
-        for (id, state) in self.catalogue.iter_mut() {
+        self.catalogue.change_active(|id, state| {
             // A blocked checkpoint ends immediately, so readers do not block this one.
             let start = self.checkpoints.start_of(id);
             if state.file.is_blocked && start.is_some_and(|it| context.now - it.tick > 1) {
@@ -140,7 +149,7 @@ impl Databases {
                 used.min(state.total_frames()) + allowance
             });
             is_any_behind |= state.file.frames_max.is_some();
-        }
+        });
         pacing.throttled_ticks = u64::from(is_any_behind) * (pacing.throttled_ticks + 1);
     }
 
@@ -161,16 +170,26 @@ impl Databases {
         (self.catalogue.get(id)).is_some_and(|state| self.is_throttled(context, id, state))
     }
 
-    /// Waiting helps only while a checkpoint is in progress, and no reader or copy has blocked the
-    /// last one.
+    /// Records that a pin begins or ends to wait.
+    pub(crate) fn pin_waits(&mut self, begins: bool) {
+        match begins {
+            true => self.pacing.waiting_pins += 1,
+            false => self.pacing.waiting_pins -= 1,
+        }
+    }
+
+    /// Waiting helps while a checkpoint is in progress, or while a pin blocks it. A pin soon ends
+    /// or moves, unless it needs disk space or entries for that. Readers are ended instead.
     fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
         let is_used_up = |frames_max| state.total_frames() >= frames_max;
         let is_full = state.excess_bytes() >= context.config.wal_bytes_hard;
+        if state.file.is_held {
+            let is_pinned = !state.file.is_blocked && context.disk_space.is_free();
+            return is_full && is_pinned && self.pacing.waiting_pins == 0;
+        }
         let is_over_limit =
             is_behind(context, state) && (is_full || state.file.frames_max.is_some_and(is_used_up));
-        (is_over_limit || self.pacing.is_shared_memory_full)
-            && self.checkpoints.delays(id)
-            && !state.file.is_held
+        (is_over_limit || self.pacing.is_shared_memory_full) && self.checkpoints.delays(id)
     }
 
     /// Checks the limit of a database after an entry was applied to it.

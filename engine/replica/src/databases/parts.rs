@@ -9,17 +9,6 @@ use crate::payload::DatabaseChange;
 use crate::{DatabaseEffect, DatabaseId};
 
 impl Databases {
-    /// Makes this leader's own entries up to `up_to` visible to readers on other threads.
-    pub(crate) fn show_committed(&mut self, context: &mut Context, up_to: LogIndex) {
-        for (database, state) in self.catalogue.iter_mut() {
-            if let Some(to) = state.commit(up_to, context.now, context.config.large_bytes) {
-                context
-                    .effects
-                    .push_back(DatabaseEffect::ShowCommitted { database, to }.into());
-            }
-        }
-    }
-
     /// Discards the transactions and restores that an earlier leader has left unfinished.
     pub(crate) fn discard_unfinished(&mut self, context: &mut Context) {
         if !mutation!(UnfinishedRunSurvives) {

@@ -24,6 +24,10 @@ const PATCHED_SAVING_DIVISOR: u64 = 32;
 /// A WAL is pruned this many times for each `checkpoint_bytes` of frames.
 const PRUNES_PER_CHECKPOINT: u64 = 4;
 
+fn prune_bytes(config: &Config) -> u64 {
+    (config.checkpoint_bytes / PRUNES_PER_CHECKPOINT).min(config.prune_bytes_max)
+}
+
 impl DatabaseState {
     /// Whether checkpoints are made rarer, because they would write more than the patches in the
     /// log. That takes memory, of which about 100 bytes per frame are not counted. So it does not
@@ -31,6 +35,11 @@ impl DatabaseState {
     pub(super) fn is_patched(&self, config: &Config) -> bool {
         config.shared_wal_bytes.is_none()
             && self.file.retention.saved_bytes > config.checkpoint_bytes / PATCHED_SAVING_DIVISOR
+    }
+
+    /// Whether its pending frames are too few to be pruned.
+    pub(super) fn has_small_wal(&self, config: &Config) -> bool {
+        self.pending_bytes() <= prune_bytes(config)
     }
 
     /// The memory for its WAL.
@@ -77,7 +86,7 @@ impl Catalogue {
 impl Databases {
     /// Prunes every WAL that has enough new frames.
     pub(crate) fn prune_wals(&mut self, context: &mut Context) {
-        let states = self.catalogue.iter();
+        let states = self.catalogue.active();
         let due = states.filter(|(id, state)| self.is_prune_due(context, *id, state));
         for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
             self.request_prune(context, id);
@@ -119,7 +128,7 @@ impl Databases {
                 .file
                 .frames_since_prune(self.checkpoint_bound(context)),
         );
-        new_bytes > (config.checkpoint_bytes / PRUNES_PER_CHECKPOINT).min(config.prune_bytes_max)
+        new_bytes > prune_bytes(config)
             && state.file.lacks_large().is_none()
             && !self.checkpoints.is_announcing(id)
             && !self.snapshots.is_installing()

@@ -119,6 +119,10 @@ impl Snapshots {
         self.wanted.insert(peer);
     }
 
+    pub(crate) fn is_sending(&self, id: SnapshotId) -> bool {
+        self.sending.values().any(|sending| sending.id == id)
+    }
+
     pub(crate) fn snapshot_targets(
         &self,
         context: &Context,
@@ -128,8 +132,13 @@ impl Snapshots {
         let mut sending = self.sending.values();
         let sending = sending.find(|sending| sending.id == id)?;
         let target = |id: &DatabaseId| match catalogue.get(*id) {
-            Some(state) if mutation!(CopyTakenForItsBeginning) => state.file.applied,
-            Some(state) => state.file.target.max(state.repaired_at),
+            Some(state) => {
+                let shared = catalogue.listing.shared_index_of(*id);
+                match mutation!(CopyTakenForItsBeginning) {
+                    true => shared.unwrap_or(state.file.applied),
+                    false => shared.unwrap_or(state.file.target).max(state.repaired_at),
+                }
+            }
             // Its copy must stay invisible until the entry that drops it is applied.
             None => context.applied,
         };
@@ -193,7 +202,7 @@ impl Databases {
     /// Whether this leader could supply all files to a member that overwrites its own, and has not
     /// let another one do that.
     pub(crate) fn can_supply_overwrite(&self, context: &Context) -> bool {
-        let mut states = self.catalogue.iter().map(|(_, state)| state);
+        let mut states = self.catalogue.active().map(|(_, state)| state);
         context.now >= self.snapshots.next_overwrite_at
             && !self.snapshots.is_overwriting()
             && states.all(|it| it.status == FileStatus::Right && it.has_digest_in_file())
@@ -228,7 +237,7 @@ impl Databases {
                 id: head.id,
                 databases: head.databases.iter().map(|file| file.id).collect(),
                 hold: head.base.index,
-                bytes: self.catalogue.iter().map(|(_, state)| state.bytes()).sum(),
+                bytes: self.catalogue.all().map(|(_, state)| state.bytes()).sum(),
                 overwrites,
                 omits_wrong_file: self.catalogue.has_wrong_file(),
                 catch_up: None,
@@ -242,7 +251,7 @@ impl Databases {
     /// A wrong file must not replace a member's copy. It can be omitted only if a digest lets the
     /// member check its own.
     fn can_send_snapshot(&self, context: &Context) -> bool {
-        let mut states = self.catalogue.iter().map(|(_, state)| state);
+        let mut states = self.catalogue.active().map(|(_, state)| state);
         !self.catalogue.has_check_up_to(context.raft.commit())
             && !self.has_dispute(context)
             && states.all(|it| !(it.is_wrong() || it.is_incomplete) || it.has_digest_in_file())
@@ -254,7 +263,8 @@ impl Databases {
         writes: &mut WriteTable,
         overwrites: bool,
     ) -> SnapshotHead {
-        let (base, mut databases) = self.files(context);
+        let (base, databases) = self.files(context);
+        let mut databases = databases.to_vec();
         let (Some(base), Some(configuration)) = (
             context.raft.entry_id(base),
             context.raft.configuration_at(base).cloned(),

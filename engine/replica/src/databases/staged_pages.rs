@@ -20,6 +20,10 @@ use crate::{DatabaseEffect, DatabaseId};
 pub(super) struct StagedPages(BTreeMap<DatabaseId, LogIndex>);
 
 impl StagedPages {
+    pub(super) fn databases(&self) -> impl Iterator<Item = DatabaseId> {
+        self.0.keys().copied()
+    }
+
     /// Records that the entry `index` has a chunk of a database.
     pub(super) fn note(&mut self, index: LogIndex, database: DatabaseId) {
         self.0.entry(database).or_insert(index);

@@ -158,7 +158,7 @@ impl Databases {
         if context.format_level() < FormatLevel::CONTENT_DIGESTS || !context.has_other_copies() {
             return Vec::new();
         }
-        let mut files = Vec::from_iter(self.catalogue.iter().filter(|(_, state)| {
+        let mut files = Vec::from_iter(self.catalogue.active().filter(|(_, state)| {
             !state.is_scanned && state.digests.newest().is_none() && !state.is_wrong()
         }));
         files.sort_by_key(|(_, state)| (state.name() != USERS_DATABASE, state.bytes()));
@@ -179,7 +179,7 @@ impl Databases {
         let surveys = &self.surveys;
         let waits = !context.serving || context.raft.commit() < surveys.index;
         let is_stuck = waits && context.now >= surveys.ends_at;
-        !is_stuck && self.catalogue.iter().any(is_disputed)
+        !is_stuck && self.catalogue.active().any(is_disputed)
     }
 }
 
@@ -260,7 +260,7 @@ impl Surveys {
         // Without another copy, a scan could not change the digest.
         let is_alone = !context.has_other_copies();
         let is_final = |state: &DatabaseState| state.is_scanned || is_alone;
-        let lacking = catalogue.iter().filter(|(id, state)| {
+        let lacking = catalogue.active().filter(|(id, state)| {
             state.digests.newest().is_none()
                 && due_at(*id) <= context.now
                 && catalogue.is_live(*id)

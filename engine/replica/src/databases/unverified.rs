@@ -19,7 +19,7 @@ impl Databases {
     /// On each tick: has such pages repaired, unless later entries or the repair of a wrong file
     /// may still complete them.
     pub(crate) fn watch_unverified_pages(&self, context: &mut Context) {
-        for (database, state) in self.catalogue.iter() {
+        for (database, state) in self.catalogue.active() {
             if state.file.has_unverified_pages
                 && state.file.applied >= state.file.first_target
                 && state.status == FileStatus::Right
@@ -33,7 +33,7 @@ impl Databases {
 
     /// The entry up to which the log may be compacted although a member lacks it.
     pub(super) fn end_of_retention(&self, context: &Context) -> LogIndex {
-        let mut states = self.catalogue.iter();
+        let mut states = self.catalogue.active();
         match states.any(|(_, it)| it.file.has_unverified_pages) && !mutation!(PatchesCompacted) {
             true => context.log_window.start_if_held(),
             false => context.log_window.start(),

@@ -390,7 +390,7 @@ pub(crate) fn check_newcomer(
                 .to_owned(),
         ));
     }
-    catalogue.check_has_descriptors(context, databases_max.unwrap_or(0))
+    catalogue.check_allows_all(context, databases_max.unwrap_or(0))
 }
 
 /// Checks that a member which joins again has only missed the response. A voter has received that

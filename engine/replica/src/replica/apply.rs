@@ -31,7 +31,9 @@ impl Replica {
 
     /// Commits entries that this node has proposed: their pages are in its WAL already.
     fn commit_own(&mut self, up_to: LogIndex) {
-        self.databases.show_committed(&mut self.context, up_to);
+        self.databases
+            .catalogue
+            .show_committed(&mut self.context, up_to);
         self.context.applied = self.speculation.commit(up_to);
         while let Some((index, records)) = self.speculation.next_records(self.context.applied) {
             self.apply_records(index, &records);

@@ -198,6 +198,7 @@ impl Replica {
                 has_rebuilt_checksums,
             } => self.digest_computed(database, survey, digest, has_rebuilt_checksums),
             Input::Repaired { database } => self.databases.catalogue.schedule_check(database),
+            Input::PinWaits(begins) => self.databases.pin_waits(begins),
             Input::FileScanned { database } => self.databases.set_scanned(database),
             Input::Applied {
                 database,
@@ -374,6 +375,7 @@ impl Replica {
         self.databases.share_wal_memory(&mut self.context);
         self.drive_checkpoints();
         self.databases.renew_throttles(&self.context);
+        self.databases.catalogue.deactivate_quiet(&self.context);
         self.drive_transfer();
         self.drive_members();
         match self.context.config.shard.is_first() {
@@ -476,6 +478,7 @@ impl Replica {
         assert!(!self.can_resume(), "a waiting request could resume");
         self.clients.check_clients(&self.context);
         self.speculation.check_invariants();
+        self.databases.catalogue.check_invariants();
         assert!(
             self.context.serving || (self.speculation.is_empty() && self.databases.no_uploads()),
             "state of an earlier leadership is left"

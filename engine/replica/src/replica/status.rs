@@ -19,6 +19,15 @@ use crate::{
 impl Replica {
     /// The replica's status.
     pub fn status(&self) -> Status {
+        let names = self.databases.catalogue.names();
+        Status {
+            databases: names.map(str::to_owned).collect(),
+            ..self.summary()
+        }
+    }
+
+    /// The status without the names of the databases, of which there may be thousands.
+    pub fn summary(&self) -> Status {
         let raft = self.context.raft.status();
         Status {
             id: raft.id,
@@ -34,10 +43,7 @@ impl Replica {
             removed: self.context.is_removed(),
             members: self.context.member_statuses(),
             members_committed: raft.configuration_index <= raft.commit,
-            databases: {
-                let names = self.databases.catalogue.names();
-                names.map(str::to_owned).collect()
-            },
+            databases: Vec::new(),
             sessions: self.clients.session_count(),
         }
     }
@@ -247,9 +253,15 @@ impl Replica {
         self.databases.databases()
     }
 
-    /// As [`Replica::databases`], but `None` if any of them cannot be read yet.
-    pub fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
-        self.databases.all_databases()
+    /// At least the databases that entries after `index` have created or changed, in any order.
+    /// `None` if any database cannot be read yet. Call it only between iterations.
+    pub fn databases_changed_since(&self, index: LogIndex) -> Option<Vec<DatabaseStatus>> {
+        self.databases.changed_since(index)
+    }
+
+    /// The number of databases.
+    pub fn database_count(&self) -> usize {
+        self.databases.catalogue.count()
     }
 
     /// The database of this name at this node's applied index, if there is one. Call it only
@@ -293,6 +305,11 @@ impl Replica {
             .snapshot_targets(&self.context, &self.databases.catalogue, id)
     }
 
+    /// Whether [`Replica::snapshot_targets`] would return any.
+    pub fn is_sending_snapshot(&self, id: SnapshotId) -> bool {
+        self.databases.snapshots.is_sending(id)
+    }
+
     /// Whether an offered snapshot would be installed.
     pub fn wants_snapshot(&self, head: &SnapshotHead) -> bool {
         self.databases.snapshots.wants_snapshot(&self.context, head)
@@ -311,7 +328,7 @@ impl Replica {
     /// Checks that a node which is not a member may join.
     ///
     /// # Errors
-    /// It was removed, or has too few file descriptors for the databases of this shard.
+    /// It was removed, or allows fewer databases than this shard has.
     pub fn check_newcomer(
         &self,
         was_member: bool,

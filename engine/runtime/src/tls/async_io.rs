@@ -47,6 +47,7 @@ impl AsyncStream {
             }
             self.encrypted.drain(..sent);
         }
+        self.encrypted = Vec::new();
         Poll::Ready(Ok(()))
     }
 }

@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use ringlite_replica::Error;
 use ringlite_replica::request::RowLimit;
-use ringlite_replica::rows::{Column, RowBatch};
+use ringlite_replica::rows::{Column, RowBatch, Value};
 
 use super::connection::SessionConnection;
 use super::read_validation::{ReadValidation, RecordedRead};
 use super::statement_cache::{Home, Ready, Statements};
 use super::{PAUSE_BYTES, PAUSE_ROWS};
+use crate::memory::{Consumer, Reservation, budget_bytes};
 use crate::statement::{Statement, Step};
+
+const SMALL_BATCH_BYTES: usize = 4 << 10;
 
 /// A query that has started.
 pub(super) struct Cursor {
@@ -52,20 +55,24 @@ impl Cursor {
         connection.step_only(&mut self.statement)
     }
 
-    /// Reads a batch of rows. `step` is the result of its first step.
-    pub(super) fn fetch(&mut self, connection: &SessionConnection, mut step: Step) -> Fetched {
+    /// Reads a batch of rows. `step` is the result of its first step. The rows count in `memory`,
+    /// if there is one, except those of a write, which must not fail after its changes.
+    pub(super) fn fetch(
+        &mut self,
+        connection: &SessionConnection,
+        mut step: Step,
+        memory: Option<&mut Reservation>,
+    ) -> Fetched {
         // A write makes all its changes before its first row, and keeps them if it is reset between
         // two rows. So it is not abandoned here: if SQLite sees the interrupt, it rolls it back.
         let writes = !self.statement.is_readonly();
         let returns = self.statement.is_write_of_rows();
         connection.watch().set_returning(returns);
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        let mut failed = None;
-        let mut is_truncated = false;
-        let mut checked_at = 0;
+        let mut memory = memory.filter(|_| !writes);
+        let (mut rows, mut bytes, mut checked_at) = (Vec::new(), 0, 0);
+        let (mut failed, mut is_truncated) = (None, false);
         while step == Step::Row {
-            let (row, row_bytes) = match self.statement.row() {
+            let (row, row_bytes) = match self.row(bytes, memory.as_deref_mut()) {
                 Ok(row) => row,
                 Err(error) => {
                     failed = Some(error);
@@ -75,11 +82,10 @@ impl Cursor {
             self.read.iter_mut().for_each(|read| read.add(&row));
             rows.push(row);
             bytes += row_bytes;
-            let is_full = matches!(self.limit, RowLimit::Batches { bytes: max } if bytes >= max);
+            let is_full = self.is_batch_full(bytes, memory.is_some());
             // A stopped write continues until it fails, since a reset would commit it.
             if is_full && !(writes && connection.watch().is_stopped()) {
-                // Before the pause below, during which the run would hold a huge row that no memory
-                // budget counts.
+                // Before the pause below, during which the run would hold a huge row.
                 break;
             }
             if rows.len() % PAUSE_ROWS == 0 || bytes >= checked_at + PAUSE_BYTES {
@@ -117,6 +123,30 @@ impl Cursor {
             commits: writes && (is_truncated || batch.complete),
             rows: failed.map_or(Ok(batch), Err),
         }
+    }
+
+    /// Copies the current row of a batch that has `bytes` so far.
+    fn row(
+        &self,
+        bytes: usize,
+        memory: Option<&mut Reservation>,
+    ) -> Result<(Vec<Value>, usize), Error> {
+        let Some(memory) = memory else {
+            return self.statement.row();
+        };
+        let (row, row_bytes) = (self.statement).row_within(|it| Ok(memory.resize(bytes + it)?))?;
+        match (memory.resize(bytes + row_bytes), self.limit) {
+            // The batch ends with this row.
+            (Err(_), RowLimit::Batches { .. }) | (Ok(()), _) => Ok((row, row_bytes)),
+            (Err(exhausted), _) => Err(exhausted.into()),
+        }
+    }
+
+    /// Batches that count in the budget become small once half of it is used.
+    fn is_batch_full(&self, bytes: usize, is_counted: bool) -> bool {
+        let is_short = || Consumer::Requests.bytes() > budget_bytes() / 2;
+        matches!(self.limit, RowLimit::Batches { bytes: max }
+            if bytes >= max || is_counted && bytes >= SMALL_BATCH_BYTES && is_short())
     }
 
     /// Ends the query, and returns its statement to the cache.

@@ -242,7 +242,7 @@ impl SqlSession {
     /// Reads a batch of rows. `step` is the result of its first step.
     fn fetch_from(&mut self, step: Step) -> Result<Reply, Error> {
         let cursor = self.cursor.as_mut().expect("the query is running");
-        let fetched = cursor.fetch(&self.connection, step);
+        let fetched = cursor.fetch(&self.connection, step, self.rows_memory.as_mut());
         if fetched.is_last {
             let ended = self.end_query();
             if fetched.commits {

@@ -40,6 +40,7 @@ impl SqlSession {
         self.is_shareable()
             && self.cursor.is_none()
             && !self.waits_for_lock
+            && self.rows_memory.as_ref().is_none_or(|it| it.bytes() == 0)
             && !self.statements.has_compiled()
             && !self.is_ended()
     }

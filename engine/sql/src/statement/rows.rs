@@ -13,6 +13,8 @@ use super::{Statement, text_at};
 use crate::last_error::last_error;
 use crate::limits::LENGTH_MAX;
 
+const LARGE_ROW_BYTES: usize = 64 << 10;
+
 impl Statement {
     /// The columns of its rows. Call this after the first step, which may recompile the statement.
     pub(crate) fn columns(&self) -> Arc<[Column]> {
@@ -102,6 +104,14 @@ impl Statement {
     /// Those of [`Statement::values`], and if the values have more bytes than a row may have:
     /// SQLite can return one value in many columns.
     pub(crate) fn row(&self) -> Result<(Vec<Value>, usize), Error> {
+        self.row_within(|_| Ok(()))
+    }
+
+    /// The same. Before it copies a value of a large row, `admit` gets the size up to there.
+    pub(crate) fn row_within(
+        &self,
+        mut admit: impl FnMut(usize) -> Result<(), Error>,
+    ) -> Result<(Vec<Value>, usize), Error> {
         let values = self.values();
         let (mut row, mut copied) = (Vec::with_capacity(values.size_hint().0), 0);
         for value in values {
@@ -114,6 +124,9 @@ impl Statement {
                     code: ffi::SQLITE_TOOBIG,
                     message: format!("a row of the result has more than {LENGTH_MAX} bytes"),
                 });
+            }
+            if copied > LARGE_ROW_BYTES {
+                admit(copied)?;
             }
             row.push(match value {
                 ValueRef::Null => Value::Null,

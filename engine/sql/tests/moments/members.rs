@@ -172,7 +172,7 @@ fn there_are_no_more_databases_than_each_node_has_descriptors_for() {
     node.confirm();
     let rejection = node.reply(rejected).unwrap_err().to_string();
     assert!(rejection.contains("2 databases"), "{rejection}");
-    assert!(rejection.contains("of node 50 allows"), "{rejection}");
+    assert!(rejection.contains("that node 50 allows"), "{rejection}");
 }
 
 #[test]

@@ -319,7 +319,7 @@ impl TestNode {
                 base, databases, ..
             } => {
                 self.log_base = base;
-                self.manifest = databases;
+                self.manifest = databases.to_vec();
                 self.is_saving = self.saves_slowly;
                 (!self.saves_slowly).then_some(Input::ManifestSaved)
             }
@@ -335,7 +335,7 @@ impl TestNode {
                 let written = Input::Checkpointed {
                     database,
                     end,
-                    is_hindered: self.sql.is_pinned(database),
+                    is_hindered: self.sql.is_pin_oldest(database),
                     has_unverified_pages: (self.sql.database(database))
                         .is_ok_and(|it| it.has_unverified_pages()),
                 };

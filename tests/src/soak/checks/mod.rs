@@ -4,6 +4,7 @@ pub(super) mod backup;
 mod consumers;
 mod health;
 mod linearizability;
+mod memory;
 pub(super) mod recovery;
 
 use std::thread::{self, Scope};
@@ -27,6 +28,9 @@ struct Outcome {
 pub(super) fn start_observers<'scope>(world: &'scope World<'_>, scope: &'scope Scope<'scope, '_>) {
     scope.spawn(|| backup::observe(world));
     scope.spawn(|| health::observe(world));
+    if let Some(limit_bytes) = world.setup.scarce_memory_bytes {
+        scope.spawn(move || memory::observe(world, limit_bytes));
+    }
 }
 
 pub(super) fn under_load(world: &World<'_>) {
@@ -39,6 +43,9 @@ pub(super) fn under_load(world: &World<'_>) {
 pub(super) fn at_rest(world: &World<'_>) {
     world.journal.note("the load has ended");
     await_late_requests(world);
+    if world.setup.scarce_memory_bytes.is_some() {
+        memory::check_small_requests(world);
+    }
     let outcomes = DATABASES.map(|it| world.expect("final state", || outcome(world, it)));
     let outcomes = Vec::from_iter(outcomes.into_iter().flatten());
     for outcome in &outcomes {

@@ -3,6 +3,7 @@
 mod async_client;
 mod dqlite;
 mod embedded;
+pub(super) mod greedy;
 mod hrana;
 mod migration;
 mod operator;
@@ -64,6 +65,9 @@ pub(super) fn start<'scope>(world: &'scope World<'_>, scope: &'scope Scope<'scop
     for (name, front_end) in clients {
         let random = random.fork();
         scope.spawn(move || use_ledgers(world, name, front_end, random));
+    }
+    if world.setup.scarce_memory_bytes.is_some() {
+        greedy::start(world, scope, random.u64(..));
     }
     let of_operator = random.fork();
     scope.spawn(move || migration::run(world, random));

@@ -111,6 +111,11 @@ impl Machine {
         self.disk.path().join("data")
     }
 
+    /// `None` while the node is down.
+    pub(crate) fn anonymous_bytes(&self) -> Option<u64> {
+        process::anonymous_bytes_if_running(self.service.lock().unwrap().child.as_ref()?.id())
+    }
+
     pub(crate) fn last_log_line(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         log.lines().last().unwrap_or_default().to_owned()

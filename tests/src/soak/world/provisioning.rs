@@ -33,6 +33,7 @@ impl World<'_> {
         ]);
         options.extend((setup.seed % 2 == 1).then(|| format!("leader-priority={node}")));
         options.extend(setup.small_wal.then(|| "memory=128MiB".into()));
+        options.extend((setup.scarce_memory_bytes).map(|bytes| format!("memory={bytes}")));
         let key = self.store.key.iter();
         options.extend(key.map(|file| format!("backup-key={}", file.display())));
         let options = options.iter().map(|setting| format!("--{setting}"));

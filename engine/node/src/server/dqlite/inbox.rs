@@ -1,15 +1,19 @@
 //! Buffers the requests that a client has sent until they are served.
 
+use std::cell::RefCell;
 use std::io::{ErrorKind, Result};
+use std::pin::Pin;
+use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
-use futures_lite::{AsyncReadExt as _, future};
+use futures_lite::{AsyncRead as _, AsyncReadExt as _, future};
 
 use crate::server::admission::Place;
 use crate::server::large_messages::{Body, Rejection};
 use ringlite_protocol::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
 use ringlite_runtime::executor::with_timeout;
 use ringlite_runtime::tls::Stream;
+use ringlite_sql::memory::idle_buffer_bytes_max;
 
 const READ_BYTES: usize = 16 << 10;
 /// A body of this size is not kept in the inbox, and is read in chunks of this size.
@@ -19,9 +23,13 @@ const TIMED_BYTES: usize = 1 << 20;
 /// The most input that is read ahead while the client's statement runs.
 const EARLY_BYTES_MAX: usize = 64 << 10;
 
+thread_local! {
+    /// The connections of a thread share it, so that an idle one has no buffer.
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
 /// The bytes that have arrived on a connection.
 pub(super) struct Inbox {
-    chunk: Box<[u8]>,
     bytes: Vec<u8>,
     /// How much of `bytes` has been handled.
     handled: usize,
@@ -35,7 +43,6 @@ impl Inbox {
     /// An inbox that starts with the bytes that another shard has received.
     pub(super) fn new(unread: Vec<u8>) -> Self {
         Self {
-            chunk: vec![0; READ_BYTES].into(),
             bytes: unread,
             handled: 0,
             body_bytes_max: BODY_BYTES_MAX,
@@ -99,9 +106,11 @@ impl Inbox {
         time: Duration,
     ) -> Result<Option<std::result::Result<Request, Rejection>>> {
         let mut arrived = self.rest().len();
-        let mut body = Body::new(header, bytes).and_then(|body| body.push(self.rest()));
-        self.bytes.clear();
-        self.handled = 0;
+        let mut body = match Body::new(header, bytes) {
+            Ok(body) => body.admitted(bytes).await.push(self.rest()),
+            rejected => rejected,
+        };
+        self.clear();
         let mut chunk = vec![0; LARGE_BYTES];
         let mut piece = (Instant::now(), arrived + TIMED_BYTES);
         while arrived < bytes {
@@ -146,11 +155,16 @@ impl Inbox {
 
     /// Reads at least one byte. It is safe to cancel.
     async fn read_some(&mut self, mut stream: &Stream) -> Result<usize> {
-        let bytes = stream.read(&mut self.chunk).await?;
-        self.bytes.drain(..self.handled);
-        self.handled = 0;
-        self.bytes.extend_from_slice(&self.chunk[..bytes]);
-        Ok(bytes)
+        future::poll_fn(|context| {
+            READ_BUFFER.with_borrow_mut(|buffer| {
+                let bytes = ready!(Pin::new(&mut stream).poll_read(context, buffer))?;
+                self.bytes.drain(..self.handled);
+                self.handled = 0;
+                self.bytes.extend_from_slice(&buffer[..bytes]);
+                Poll::Ready(Ok(bytes))
+            })
+        })
+        .await
     }
 
     /// Removes the first request, if all of it has arrived.
@@ -158,10 +172,15 @@ impl Inbox {
         let (request, frame_bytes) = self.first_request()?;
         self.handled += frame_bytes;
         if self.handled == self.bytes.len() {
-            self.handled = 0;
-            self.bytes.clear();
+            self.clear();
         }
         Some(request)
+    }
+
+    fn clear(&mut self) {
+        self.handled = 0;
+        self.bytes.clear();
+        self.bytes.shrink_to(idle_buffer_bytes_max());
     }
 
     /// The header of the first request, and the length of its body.

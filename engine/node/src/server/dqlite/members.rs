@@ -315,6 +315,7 @@ impl ClientConnection {
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),
             webhook: shards.webhook(self.caller.account),
+            memory: Some(shards.memory()),
             warnings: shards.warnings(),
         };
         shards.restrict(&mut status, self.caller.account);

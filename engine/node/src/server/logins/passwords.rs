@@ -132,7 +132,11 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
     spawn("ringlite-login", cores, move || {
         // The caller may have disconnected.
         let wanted = waiting.iter().filter(|it| !it.correct.is_disconnected());
-        wanted.for_each(|check| check.delegate(&idle));
+        wanted.for_each(|check| match ringlite_sql::memory::limit_bytes() {
+            // A check that gets no CPU time would keep its memory, while its repetition needs more.
+            Some(_) => check.run(),
+            None => check.delegate(&idle),
+        });
     });
     checks
 }

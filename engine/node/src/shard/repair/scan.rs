@@ -14,6 +14,8 @@ use super::Repairs;
 /// A node that has just started has more urgent reads.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
 const BACKGROUND_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Each file has a fixed cost, which would keep a node with thousands of small ones busy.
+const FILE_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a pass is this many times as long as the pass, but at least ten minutes.
 const PASS_PAUSE_FACTOR: u32 = 9;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(600);
@@ -23,8 +25,10 @@ impl Repairs {
         executor::sleep(FIRST_DELAY).await;
         while !self.halt.is_raised() {
             let begun = Instant::now();
-            for status in self.replica.with(Replica::databases) {
-                self.scan_file(status.id, BACKGROUND_BYTES_PER_SECOND).await;
+            let databases = self.replica.with(Replica::databases).into_iter();
+            for id in Box::<[_]>::from_iter(databases.map(|status| status.id)) {
+                self.scan_file(id, BACKGROUND_BYTES_PER_SECOND).await;
+                executor::sleep(FILE_PAUSE).await;
             }
             executor::sleep(PASS_PAUSE_MIN.max(PASS_PAUSE_FACTOR * begun.elapsed())).await;
         }

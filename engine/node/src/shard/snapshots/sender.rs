@@ -196,10 +196,7 @@ impl Transfer<'_> {
 
     fn is_wanted(&self) -> bool {
         let id = self.head.id;
-        self.sender
-            .replica
-            .with(|replica| replica.snapshot_targets(id))
-            .is_some()
+        (self.sender.replica).with(|replica| replica.is_sending_snapshot(id))
     }
 
     /// Sends the rest of the snapshot on one connection.

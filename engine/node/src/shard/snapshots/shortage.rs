@@ -25,7 +25,7 @@ pub(super) struct Shortage {
     pause: Duration,
 }
 
-/// The databases of a snapshot.
+/// The databases of a snapshot, in ascending order.
 pub(super) fn databases_of(head: &SnapshotHead) -> Vec<DatabaseId> {
     head.databases.iter().map(|file| file.id).collect()
 }
@@ -44,7 +44,10 @@ impl Shortage {
     /// Whether a snapshot of these databases would presumably fail too.
     pub(super) fn lasts(&self, databases: &[DatabaseId], free_bytes: u64, now: Instant) -> bool {
         free_bytes < self.free_bytes.saturating_add(GAIN_BYTES_MIN)
-            && self.databases.iter().all(|id| databases.contains(id))
+            && self
+                .databases
+                .iter()
+                .all(|id| databases.binary_search(id).is_ok())
             && now < self.since + self.pause
     }
 }

@@ -1,0 +1,204 @@
+//! The account of all memory that grows with the input of this process's nodes.
+//!
+//! SQLite, the VFS and the SQL functions count their own memory, which the account only reads.
+//! Every other consumer holds a [`Charge`].
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::Exhausted;
+use crate::limits;
+
+/// The `memory` setting.
+static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+pub(super) static CHARGED_BYTES: [AtomicUsize; Consumer::ALL.len()] =
+    [const { AtomicUsize::new(0) }; Consumer::ALL.len()];
+
+// Shares of the setting, as divisors.
+/// All consumers together. The other half is for the fixed buffers and the WALs of the shards.
+const CONSUMERS: usize = 2;
+const SQLITE_HEAP: usize = 3;
+const REQUESTS: usize = 6;
+const CONNECTIONS_AND_DATABASES: usize = 3;
+const PATTERNS: usize = 16;
+const TEMPORARY_FILES: usize = 32;
+
+/// A use of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consumer {
+    /// SQLite's heap: schemas, statements, page caches and sorts.
+    Sqlite,
+    /// Request bodies, parsed statements, queued writes, results, and the rows of streams.
+    Requests,
+    /// The connections of clients.
+    Connections,
+    /// What sessions hold outside SQLite.
+    Sessions,
+    /// What databases hold even while they are idle.
+    Databases,
+    /// The WAL indexes of the databases that are in use.
+    WalIndexes,
+    /// SQLite's temporary files, until they spill to disk.
+    TemporaryFiles,
+    /// Compiled regular expressions.
+    Patterns,
+    /// Running password checks.
+    Passwords,
+    /// The row that the webhook is processing.
+    Webhook,
+}
+
+impl Consumer {
+    /// All of them.
+    pub const ALL: [Self; 10] = [
+        Self::Sqlite,
+        Self::Requests,
+        Self::Connections,
+        Self::Sessions,
+        Self::Databases,
+        Self::WalIndexes,
+        Self::TemporaryFiles,
+        Self::Patterns,
+        Self::Passwords,
+        Self::Webhook,
+    ];
+
+    /// Its name in the status and the metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sqlite => "sqlite",
+            Self::Requests => "requests",
+            Self::Connections => "connections",
+            Self::Sessions => "sessions",
+            Self::Databases => "databases",
+            Self::WalIndexes => "wal_indexes",
+            Self::TemporaryFiles => "temporary_files",
+            Self::Patterns => "patterns",
+            Self::Passwords => "passwords",
+            Self::Webhook => "webhook",
+        }
+    }
+
+    /// Its memory at the moment.
+    pub fn bytes(self) -> usize {
+        match self {
+            Self::Sqlite => limits::heap_bytes(),
+            Self::WalIndexes => ringlite_vfs::wal_index_bytes(),
+            Self::TemporaryFiles => ringlite_vfs::temporary_bytes(),
+            Self::Patterns => ringlite_functions::pattern_bytes(),
+            _ => self.charged().load(Ordering::Relaxed),
+        }
+    }
+
+    fn charged(self) -> &'static AtomicUsize {
+        &CHARGED_BYTES[self as usize]
+    }
+}
+
+/// Applies the `memory` setting. It stays for the rest of the process, unless a lower one follows.
+pub fn set_limit(bytes: usize) {
+    LIMIT_BYTES.fetch_min(bytes, Ordering::Relaxed);
+    limits::limit_heap(bytes / SQLITE_HEAP);
+    super::limit_budget(bytes / REQUESTS);
+    ringlite_functions::limit_patterns(bytes / PATTERNS);
+    ringlite_vfs::limit_temporary_bytes(bytes / TEMPORARY_FILES);
+}
+
+/// The `memory` setting, if there is one.
+pub fn limit_bytes() -> Option<usize> {
+    Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|bytes| *bytes != usize::MAX)
+}
+
+/// Whether the consumers together leave room for `bytes` more.
+pub fn has_room_for(bytes: usize) -> bool {
+    limit_bytes().is_none_or(|limit| {
+        let used: usize = Consumer::ALL.map(Consumer::bytes).iter().sum();
+        used.saturating_add(bytes) <= limit / CONSUMERS
+    })
+}
+
+/// The part of its limit, in percent, that is taken by the consumer which is closest to failing a
+/// request or a connection.
+pub fn fullest_consumer() -> (Consumer, usize) {
+    let lasting_max = LIMIT_BYTES.load(Ordering::Relaxed) / CONNECTIONS_AND_DATABASES;
+    let parts = [
+        (Consumer::Sqlite, limits::heap_bytes(), limits::heap_limit()),
+        (
+            Consumer::Requests,
+            Consumer::Requests.bytes(),
+            super::budget_bytes(),
+        ),
+        (Consumer::Connections, lasting_bytes(), lasting_max),
+    ];
+    let percent = parts.map(|(consumer, bytes, max)| (consumer, 100 * bytes / max.max(1)));
+    percent
+        .into_iter()
+        .fold(percent[0], |a, b| if b.1 > a.1 { b } else { a })
+}
+
+/// The memory that no pressure can take back.
+fn lasting_bytes() -> usize {
+    Consumer::Connections.bytes() + Consumer::Databases.bytes()
+}
+
+/// How short memory is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    /// SQLite's heap takes up to a quarter of its limit.
+    Low,
+    /// Page caches no longer grow. Under load that is normal.
+    Filling,
+    /// Running work may need the memory of idle connections: the heap takes more than half of its
+    /// limit, or the account is full.
+    High,
+}
+
+impl Pressure {
+    /// That of this process at the moment.
+    pub fn now() -> Self {
+        match (limits::heap_bytes(), limits::heap_limit()) {
+            (used, limit) if used > limit / 2 || !has_room_for(0) => Self::High,
+            (used, limit) if used > limit / limits::HEAP_SOFT_DIVISOR => Self::Filling,
+            _ => Self::Low,
+        }
+    }
+}
+
+/// Memory that counts in the account until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    consumer: Consumer,
+    bytes: usize,
+}
+
+impl Charge {
+    /// Counts memory that cannot be denied.
+    pub fn new(consumer: Consumer, bytes: usize) -> Self {
+        consumer.charged().fetch_add(bytes, Ordering::Relaxed);
+        Self { consumer, bytes }
+    }
+
+    /// Counts a client's connection.
+    ///
+    /// # Errors
+    /// Connections and databases have taken their part of the setting.
+    pub fn for_connection(bytes: usize) -> Result<Self, Exhausted> {
+        let charge = Self::new(Consumer::Connections, bytes);
+        let fits = |limit| lasting_bytes() <= limit / CONNECTIONS_AND_DATABASES;
+        limit_bytes()
+            .is_none_or(fits)
+            .then_some(charge)
+            .ok_or(Exhausted::ForNow)
+    }
+
+    /// Changes the amount.
+    pub fn set(&mut self, bytes: usize) {
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        self.consumer.charged().fetch_add(change, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

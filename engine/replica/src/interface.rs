@@ -28,6 +28,19 @@ use crate::request::{
 
 use crate::writes::SavedWrites;
 
+/// What can keep a checkpoint from writing all its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Open transactions read an older state.
+    Readers,
+    /// A backup, a digest or a repair copies an older state.
+    Pin,
+    /// The disk is full.
+    FullDisk,
+    /// The file was deleted or moved.
+    LostFile,
+}
+
 /// An event that a replica handles.
 #[derive(Debug)]
 pub enum Input {
@@ -233,8 +246,8 @@ pub enum Input {
         /// The newest entry whose pages it has written; `None` if it was blocked, or had nothing to
         /// write.
         end: Option<LogIndex>,
-        /// Whether something other than readers blocks it: a copy of a past state, or a full disk.
-        is_hindered: bool,
+        /// What has blocked it, if it has not written everything.
+        obstacle: Obstacle,
         /// Whether the file has pages that could not be rebuilt from their patches.
         has_unverified_pages: bool,
     },
@@ -249,7 +262,7 @@ pub enum Input {
         database: DatabaseId,
         /// Whether it has succeeded. Open transactions and copies of past states prevent that.
         is_restarted: bool,
-        /// As in [`Input::Checkpointed`].
+        /// Whether a copy of a past state blocks it.
         is_hindered: bool,
     },
     /// [`Effect::SendSnapshot`] has ended.

@@ -67,7 +67,7 @@ pub use driver::{Driver, Step};
 pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};
 pub use files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 pub use interface::{
-    ClusterEvent, DatabaseEffect, Effect, Guidance, Input, MemberStatus, Offer, Status,
+    ClusterEvent, DatabaseEffect, Effect, Guidance, Input, MemberStatus, Obstacle, Offer, Status,
 };
 pub use member::NodeAddress;
 pub use members::{

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input, WrongFile,
+    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input, Obstacle, WrongFile,
     deltas::Bases,
     payload::{DatabaseChange, RestoreId},
 };
@@ -410,9 +410,12 @@ impl Sql {
         self.databases.get(&id).is_some_and(Database::is_pinned)
     }
 
-    /// Whether that, and no older reader, limits its checkpoints.
-    pub fn is_pin_oldest(&self, id: DatabaseId) -> bool {
-        self.databases.get(&id).is_some_and(Database::is_pin_oldest)
+    /// What limits its checkpoints, if anything does.
+    pub fn checkpoint_obstacle(&self, id: DatabaseId) -> Obstacle {
+        match self.databases.get(&id).is_some_and(Database::is_pin_oldest) {
+            true => Obstacle::Pin,
+            false => Obstacle::Readers,
+        }
     }
 
     /// The handle of a database.

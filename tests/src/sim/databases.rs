@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite::internals::sql::Sql;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input};
+use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input, Obstacle};
 use ringlite_vfs::{Backfill, CommitPoint, Reach, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};
@@ -148,7 +148,10 @@ impl Databases {
             let done = Input::Checkpointed {
                 database,
                 end: filing.end,
-                is_hindered: filing.lacks_room || self.sql.is_pin_oldest(database),
+                obstacle: match filing.lacks_room {
+                    true => Obstacle::FullDisk,
+                    false => self.sql.checkpoint_obstacle(database),
+                },
                 has_unverified_pages: (self.sql.database(database))
                     .is_ok_and(|it| it.has_unverified_pages()),
             };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ringlite_log::Log;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Input, ShardPlace};
+use ringlite_replica::{DatabaseId, Input, Obstacle, ShardPlace};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
 use ringlite_vfs::{Backfill, CommitPoint, Database, VfsError};
@@ -31,7 +31,7 @@ const CATCH_UP_SLICES: usize = 16;
 const SYNC_PAGES: usize = 512;
 /// The pause before the next slice of a checkpoint that is ahead of its schedule.
 const SLICE_PAUSE: Duration = Duration::from_millis(5);
-/// The delay before a checkpoint is retried on a full disk, or without its file.
+/// The delay before a checkpoint is retried on a full disk.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a checkpoint has not completed.
@@ -78,7 +78,7 @@ impl Checkpoints {
         database: DatabaseId,
         ends: &[(LogIndex, CommitPoint)],
     ) {
-        let is_pinned = sql.is_pin_oldest(database);
+        let holder = sql.checkpoint_obstacle(database);
         let begun = match sql.begin_checkpoint(database, ends) {
             Ok(begun) => begun,
             Err(error) => return self.halt.database_failed(&error),
@@ -95,25 +95,25 @@ impl Checkpoints {
                 }),
                 None => Ok(None),
             };
-            let (end, is_hindered) = match written {
+            let (end, obstacle) = match written {
                 Ok(end) => {
                     this.is_disk_full
                         .set(this.is_disk_full.get() && end.is_none());
-                    (end, is_pinned)
+                    (end, holder)
                 }
-                Err(Failure::Write(VfsError::Removed { .. })) => (None, true),
                 Err(Failure::Write(error)) if error.is_disk_full() => {
                     this.report_full_disk(&error);
                     executor::sleep(RETRY_PAUSE).await;
-                    (None, true)
+                    (None, Obstacle::FullDisk)
                 }
-                // The file was deleted or moved while it was closed, which has its own warning.
-                Err(Failure::Write(VfsError::Io {
-                    operation: "open", ..
-                })) => {
-                    executor::sleep(RETRY_PAUSE).await;
-                    (None, true)
-                }
+                // The database was dropped. Or its file was deleted or moved while it was closed,
+                // which has its own warning.
+                Err(Failure::Write(
+                    VfsError::Removed { .. }
+                    | VfsError::Io {
+                        operation: "open", ..
+                    },
+                )) => (None, Obstacle::LostFile),
                 Err(Failure::Write(error) | Failure::Sync(error)) => {
                     return this.halt.database_failed(&error);
                 }
@@ -121,7 +121,7 @@ impl Checkpoints {
             this.replica.push(Input::Checkpointed {
                 database,
                 end,
-                is_hindered,
+                obstacle,
                 has_unverified_pages,
             });
         })

@@ -16,7 +16,7 @@ use super::staged_pages::StagedPages;
 use crate::context::Context;
 use crate::error::DROPPED;
 use crate::payload::DatabaseAct;
-use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error};
+use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error, Obstacle};
 
 /// One database as the replica sees it.
 #[derive(Debug)]
@@ -203,7 +203,7 @@ impl DatabaseState {
 
     /// Whether readers have blocked its last checkpoint.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.file.is_blocked
+        self.file.held_by == Some(Obstacle::Readers)
     }
 
     fn record(&self, id: DatabaseId, name: String) -> DatabaseFile {
@@ -367,7 +367,8 @@ impl Catalogue {
             let new = || state.record(*id, state.name.clone());
             let record = self.listing.record(*id, new);
             *record = state.record(*id, std::mem::take(&mut record.name));
-            let is_at_bound = (record.applied, record.target) == (bound, bound);
+            let is_at_bound = (record.applied, record.target) == (bound, bound)
+                && record.digest == state.digests.newest();
             !(is_at_bound && state.file.is_clean() && state.quiet_since.is_some())
         });
         (self.listing.separate, self.listing.shared_index) = (separate, bound);
@@ -392,7 +393,9 @@ impl Catalogue {
                 }
                 None => self.active.contains(&id),
             };
-            let may_follow = state.quiet_since.is_some() && state.file.is_clean();
+            let may_follow = state.quiet_since.is_some()
+                && state.file.is_clean()
+                && (self.listing.get(id)).is_some_and(|it| it.digest == state.digests.newest());
             assert!(may_follow || self.listing.separate.contains(&id));
             assert!(is_listed, "{state:?} would be overlooked");
             assert!(!state.has_in_flight() || self.in_flight.contains(&id));

@@ -24,10 +24,12 @@ use crate::context::Context;
 use crate::log_window::LogWindow;
 use crate::speculation::Speculation;
 use crate::writes::WriteTable;
-use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Effect};
+use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Effect, Obstacle};
 
 /// The delay before a checkpoint that readers have blocked is retried, in ticks.
 pub(super) const RETRY_TICKS: u64 = 10;
+/// The same for a checkpoint whose file is lost.
+const LOST_FILE_RETRY_TICKS: u64 = 100;
 /// The most checkpoints in a round.
 const ROUND_MAX: usize = 64;
 
@@ -195,15 +197,16 @@ impl Databases {
     }
 
     /// A database with many frames has its own round, since it is not pruned while it waits. Those
-    /// are served round-robin, and alternate with the small ones. Otherwise a busy one would starve
-    /// the others and so block log compaction.
+    /// are served round-robin, and alternate with the small ones, of which the oldest go first.
+    /// Otherwise busy databases would starve the others and so block log compaction.
     fn next_round(&mut self, context: &Context) -> VecDeque<DatabaseId> {
-        let (small, others): (Vec<_>, Vec<_>) = self.due(context).partition(|(_, state)| {
+        let (mut small, others): (Vec<_>, Vec<_>) = self.due(context).partition(|(_, state)| {
             state.pending_bytes() <= context.config.prune_bytes_max
                 && state.file.lacks_large().is_none()
         });
         let last = self.checkpoints.last;
         let other = (others.iter().map(|(id, _)| *id)).min_by_key(|id| (Some(*id) <= last, *id));
+        small.sort_unstable_by_key(|(_, state)| state.file.oldest_end());
         let small = VecDeque::from_iter(small.iter().take(ROUND_MAX).map(|(id, _)| *id));
         let other = other.filter(|_| small.is_empty() || self.checkpoints.were_small);
         self.checkpoints.were_small = other.is_none();
@@ -307,7 +310,7 @@ impl Databases {
         inputs: &mut CheckpointInputs<'_>,
         database: DatabaseId,
         end: Option<LogIndex>,
-        is_hindered: bool,
+        obstacle: Obstacle,
     ) -> Next {
         let background = self.checkpoints.background.remove(&database);
         let newest = match (background, &self.checkpoints.stage) {
@@ -323,17 +326,20 @@ impl Databases {
                 state.file.written(end);
             }
             state.file.checkpoint_ended(context.now);
-            state.file.is_held = end < newest;
-            state.file.is_blocked = state.file.is_held && !is_hindered;
-            if state.file.is_held {
-                state.file.not_before = context.now + RETRY_TICKS;
+            state.file.held_by = (end < newest).then_some(obstacle);
+            match state.file.held_by {
+                Some(Obstacle::LostFile) => {
+                    state.file.not_before = context.now + LOST_FILE_RETRY_TICKS
+                }
+                Some(_) => state.file.not_before = context.now + RETRY_TICKS,
+                None => {}
             }
         }
         self.request_prune(context, database);
         self.schedule_restart(context, database);
         if background.is_none() {
             // On a full disk the others would fail too, and delay the compaction of the log.
-            if is_hindered && end.is_none() {
+            if obstacle == Obstacle::FullDisk && end.is_none() {
                 self.checkpoints.round.clear();
             }
             return match self.write_next(context) {

@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{CommitPoint, Retention};
 
+use crate::Obstacle;
+
 /// While commits continue, pages may be pending this many times longer than in an idle database.
 const BUSY_DELAY_FACTOR: u64 = 6;
 
@@ -53,10 +55,8 @@ pub(super) struct FileState {
     pub(super) committed_at: u64,
     /// No checkpoint starts before this tick.
     pub(super) not_before: u64,
-    /// Whether a reader or a copy of an old state blocked the last checkpoint.
-    pub(super) is_held: bool,
-    /// Whether only readers blocked it.
-    pub(super) is_blocked: bool,
+    /// What has blocked the last checkpoint.
+    pub(super) held_by: Option<Obstacle>,
     /// While checkpoints are behind, writers wait once the WAL reaches this frame. Each tick raises
     /// it.
     pub(super) frames_max: Option<u64>,
@@ -115,7 +115,7 @@ impl FileState {
     pub(super) fn is_settled(&self) -> bool {
         self.large.is_empty()
             && !self.has_unverified_pages
-            && !self.is_held
+            && self.held_by.is_none()
             && self.frames_max.is_none()
             && self.restart.due_at.is_none()
     }

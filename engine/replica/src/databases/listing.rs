@@ -26,6 +26,11 @@ impl Listing {
         (!self.separate.contains(&id)).then_some(self.shared_index)
     }
 
+    pub(super) fn get(&self, id: DatabaseId) -> Option<&DatabaseFile> {
+        let place = self.files.binary_search_by_key(&id, |file| file.id);
+        self.files.get(place.ok()?)
+    }
+
     /// The record of a database, which `new` creates if there is none.
     pub(super) fn record(
         &mut self,

@@ -9,8 +9,8 @@ use ringlite_vfs::WAL_INDEX_BYTES_MIN;
 
 use super::checkpoint::{is_urgent, pending_log_bytes};
 use super::{DatabaseState, Databases};
-use crate::DatabaseId;
 use crate::context::Context;
+use crate::{DatabaseId, Obstacle};
 
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
@@ -121,7 +121,7 @@ impl Databases {
         };
         context.config.set_wal_bytes(bytes.min(shared_bytes));
         // One write to each of many databases can outpace the checkpoints, which run one at a time.
-        let unblocked = with_wals().filter(|(_, state)| !state.file.is_held);
+        let unblocked = with_wals().filter(|(_, state)| state.file.held_by.is_none());
         let dirty = unblocked.filter(|(_, state)| !state.file.is_clean());
         let freeable = dirty.map(|(_, state)| state.excess_bytes() + WAL_INDEX_BYTES_MIN);
         self.pacing.is_shared_memory_full = freeable.sum::<u64>() >= 4 * shared_bytes;
@@ -137,8 +137,8 @@ impl Databases {
         self.catalogue.change_active(|id, state| {
             // A blocked checkpoint ends immediately, so readers do not block this one.
             let start = self.checkpoints.start_of(id);
-            if state.file.is_blocked && start.is_some_and(|it| context.now - it.tick > 1) {
-                (state.file.is_blocked, state.file.is_held) = (false, false);
+            if state.is_blocked() && start.is_some_and(|it| context.now - it.tick > 1) {
+                state.file.held_by = None;
             }
             state.file.frames_max = is_behind(context, state).then(|| {
                 let free_bytes =
@@ -183,8 +183,8 @@ impl Databases {
     fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
         let is_used_up = |frames_max| state.total_frames() >= frames_max;
         let is_full = state.excess_bytes() >= context.config.wal_bytes_hard;
-        if state.file.is_held {
-            let is_pinned = !state.file.is_blocked && context.disk_space.is_free();
+        if let Some(obstacle) = state.file.held_by {
+            let is_pinned = obstacle == Obstacle::Pin && context.disk_space.is_free();
             return is_full && is_pinned && self.pacing.waiting_pins == 0;
         }
         let is_over_limit =
@@ -214,5 +214,6 @@ fn is_behind(context: &Context, state: &DatabaseState) -> bool {
 /// Whether writers have to wait for a checkpoint, because more pending pages might not fit the
 /// free space. Waiting would not help while the checkpoint is blocked.
 fn outgrows_space(context: &Context, state: &DatabaseState) -> bool {
-    pending_log_bytes(context, state) / 2 >= context.log_budget_bytes() && !state.file.is_held
+    pending_log_bytes(context, state) / 2 >= context.log_budget_bytes()
+        && state.file.held_by.is_none()
 }

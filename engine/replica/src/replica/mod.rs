@@ -217,11 +217,11 @@ impl Replica {
             Input::Checkpointed {
                 database,
                 end,
-                is_hindered,
+                obstacle,
                 has_unverified_pages,
             } => self.step_checkpoint(|databases, context, inputs| {
                 databases.note_unverified_pages(database, has_unverified_pages);
-                databases.checkpointed(context, inputs, database, end, is_hindered)
+                databases.checkpointed(context, inputs, database, end, obstacle)
             }),
             Input::PagesVerified { database } => {
                 self.databases.note_unverified_pages(database, false);

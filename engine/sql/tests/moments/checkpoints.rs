@@ -142,3 +142,35 @@ fn writers_slow_down_gradually_while_a_checkpoint_does_not_end() {
     node.commit_all();
     node.reply(waiting).unwrap();
 }
+
+#[test]
+fn busy_databases_that_fill_a_round_do_not_starve_a_later_one() {
+    let (mut node, _) = TestNode::leading(|config| {
+        config.set_wal_bytes(8 * PAGE_BYTES);
+        config.checkpoint_bytes = 1;
+    });
+    let sessions = Vec::from_iter((100..165).map(|it| node.open_database(it, &it.to_string())));
+    let change = |node: &mut TestNode, session| {
+        let written = node.execute(session, "PRAGMA user_version = 1");
+        node.commit_all();
+        node.reply(written).unwrap();
+    };
+    node.syncs_slowly = true;
+    for session in &sessions {
+        change(&mut node, *session);
+    }
+    node.wait(1);
+    let is_served = (0..200).any(|_| {
+        let synced = node.synced.take().expect("a file is being synced");
+        let Input::Checkpointed { database, .. } = synced else {
+            panic!("{synced:?}");
+        };
+        let number = node.replica().database_of(database).unwrap().name.parse();
+        node.handle_inputs([synced]);
+        number.is_ok_and(|number: usize| {
+            change(&mut node, sessions[number - 100]);
+            number == 164
+        })
+    });
+    assert!(is_served);
+}

@@ -335,7 +335,7 @@ impl TestNode {
                 let written = Input::Checkpointed {
                     database,
                     end,
-                    is_hindered: self.sql.is_pin_oldest(database),
+                    obstacle: self.sql.checkpoint_obstacle(database),
                     has_unverified_pages: (self.sql.database(database))
                         .is_ok_and(|it| it.has_unverified_pages()),
                 };

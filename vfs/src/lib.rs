@@ -160,7 +160,7 @@ pub use joint_commit::JointCommit;
 pub use large::{Companion, LargeCommit, Progress, Refusal, Staged, Verdict};
 pub use main_file::Reach;
 pub use options::VfsOptions;
-pub use page::{Page, PageNumber, PageSize, free_recycled_pages, limit_recycled_pages};
+pub use page::{Page, PageNumber, PageSize, limit_recycled_pages};
 pub use page_buffer::PageBuffer;
 pub use page_set::PageSet;
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};

@@ -89,9 +89,8 @@ pub fn limit_recycled_pages(bytes: usize) {
     RECYCLED_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
 }
 
-/// Frees the memory that is kept for reuse. After a peak it is scattered, and keeps the allocator
-/// from returning much more.
-pub fn free_recycled_pages() {
+/// Frees the memory that is kept for reuse.
+pub(crate) fn free_recycled_pages() {
     for recycled in &RECYCLED {
         let pages = recycled.lock().map(|mut pages| std::mem::take(&mut *pages));
         drop(pages);

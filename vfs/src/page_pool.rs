@@ -190,6 +190,13 @@ impl PagePool {
         }
     }
 
+    /// Evicts all pages.
+    pub(crate) fn clear(&self) {
+        for cache_slot in &self.cache_slots {
+            lock(cache_slot).holds = None;
+        }
+    }
+
     /// Evicts this page and all later pages of a file.
     pub(crate) fn forget_from(&self, (file, first): (u64, PageNumber)) {
         for cache_slot in &self.cache_slots {
@@ -238,6 +245,8 @@ mod tests {
         assert_eq!(find(&pool, PAGE, 5), 2);
         pool.forget_from(PAGE);
         assert_eq!(find(&pool, PAGE, 6), 6);
+        pool.clear();
+        assert_eq!(find(&pool, PAGE, 8), 8);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
+use crate::page::free_recycled_pages;
 use crate::registration::Vfs;
 use crate::sync::atomic::Ordering;
 use crate::{lock, read_lock, write_lock};
@@ -32,6 +33,13 @@ impl Vfs {
         let rested = before - older.len();
         lock(&self.inner.awake).splice(..0, older);
         rested
+    }
+
+    /// Frees the pages that are cached or kept for reuse. After a peak they are scattered over the
+    /// heap, and keep the allocator from returning many times their size.
+    pub fn free_spare_pages(&self) {
+        self.inner.pages.clear();
+        free_recycled_pages();
     }
 }
 

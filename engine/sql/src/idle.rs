@@ -23,7 +23,7 @@ const AWAKE_KEPT: usize = 16;
 /// If more databases than this are awake, connections that are [long idle](LONG_IDLE_TIME) are
 /// closed, so that their databases can rest.
 const AWAKE_MANY: usize = 64;
-/// After so many were awake at once, the memory of their pages is not kept for reuse.
+/// After so many were awake at once, their pages are freed instead of kept for reuse.
 const AWAKE_PEAK: usize = 512;
 /// See [`Sql::has_many_awake_databases`].
 pub const LONG_IDLE_TIME: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl Sql {
         } else if !self.has_many_awake_databases()
             && std::mem::take(&mut self.resting.awake_max) >= AWAKE_PEAK
         {
-            ringlite_vfs::free_recycled_pages();
+            self.vfs.free_spare_pages();
         }
     }
 

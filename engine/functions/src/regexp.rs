@@ -24,6 +24,7 @@ const LARGE_CLASSES_MAX: usize = 64;
 /// The size limits of compiled patterns, tried in order after that of a small one. The cache
 /// charges the one that sufficed.
 const PROGRAM_BYTES_MAX: [usize; 2] = [1 << 20, 16 << 20];
+const CACHE_BYTES_DEFAULT: usize = 48 << 20;
 /// The cache holds this many small patterns.
 const SMALL_PATTERNS: usize = 48;
 /// The limit on the size of a regular pattern multiplied by the length of the string.
@@ -35,7 +36,7 @@ const BACKTRACKING_STEPS_MAX: usize = 1 << 27;
 /// between threads. The lock is never held while a pattern is compiled or matched.
 static CACHE: Mutex<VecDeque<Arc<Compiled>>> = Mutex::new(VecDeque::new());
 static CACHE_BYTES: AtomicUsize = AtomicUsize::new(0);
-static CACHE_BYTES_MAX: AtomicUsize = AtomicUsize::new(48 << 20);
+static CACHE_BYTES_MAX: AtomicUsize = AtomicUsize::new(CACHE_BYTES_DEFAULT);
 
 /// The memory of the cached patterns, as an estimate.
 pub fn pattern_bytes() -> usize {
@@ -45,6 +46,10 @@ pub fn pattern_bytes() -> usize {
 /// Lowers the size of the cache for the rest of the process. It always keeps the newest pattern.
 pub fn limit_patterns(bytes: usize) {
     CACHE_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
+}
+
+fn is_memory_short() -> bool {
+    CACHE_BYTES_MAX.load(Ordering::Relaxed) < CACHE_BYTES_DEFAULT
 }
 
 /// The size limit of a small pattern.

@@ -27,6 +27,7 @@ use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 
 use super::relay::Forwardable;
+use super::request_body::UNCOPIED_BYTES_MAX;
 use super::requests::{POLL_INTERVAL, RequestContext, database_of, error_response, json_response};
 use super::responses::{Response, plain};
 use super::statements::{NO_STATEMENTS, Parsed};
@@ -63,6 +64,8 @@ pub(super) struct Queues {
     writes: RefCell<HashMap<Rc<str>, VecDeque<Queued>>>,
     /// The number and the memory of the writes that are queued or running.
     unfinished: Cell<usize>,
+    bytes: Cell<usize>,
+    /// The part of that memory which their bodies have not reserved themselves.
     memory: RefCell<Reservation>,
     unreported: RefCell<VecDeque<Unreported>>,
     is_draining: Cell<bool>,
@@ -101,6 +104,13 @@ impl Queued {
     fn bytes(&self) -> usize {
         let key_bytes = self.idempotency_key.as_ref().map_or(0, HeaderValue::len);
         WRITE_BYTES + self.options.len() + self.body.len() + key_bytes
+    }
+
+    fn unreserved_bytes(&self) -> usize {
+        match self.body.len() > UNCOPIED_BYTES_MAX {
+            true => self.bytes() - self.body.len(),
+            false => self.bytes(),
+        }
     }
 
     /// Returns whether a client is still waiting.
@@ -238,7 +248,7 @@ async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Respo
         if queues.is_draining.get() && !write.body.is_empty() {
             return Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING));
         }
-        if queues.reserve(database, write.bytes()) {
+        if queues.reserve(database, &write) {
             break;
         }
         executor::sleep(POLL_INTERVAL).await;
@@ -302,13 +312,19 @@ impl Queues {
     }
 
     /// Takes the space for a write, if there is any. One write may exceed the queues' limit.
-    fn reserve(&self, database: &str, bytes: usize) -> bool {
+    fn reserve(&self, database: &str, write: &Queued) -> bool {
         let queued = self.writes.borrow().get(database).map_or(0, VecDeque::len);
-        let mut memory = self.memory.borrow_mut();
         let is_reserved = queued < WRITES_MAX
-            && memory.bytes() <= budget_bytes() / BUDGET_DIVISOR
-            && memory.grow(bytes).is_ok();
-        self.unfinished.update(|at| at + usize::from(is_reserved));
+            && self.bytes.get() <= budget_bytes() / BUDGET_DIVISOR
+            && self
+                .memory
+                .borrow_mut()
+                .grow(write.unreserved_bytes())
+                .is_ok();
+        if is_reserved {
+            self.unfinished.update(|unfinished| unfinished + 1);
+            self.bytes.update(|bytes| bytes + write.bytes());
+        }
         is_reserved
     }
 
@@ -332,8 +348,9 @@ impl Queues {
         let mut unknown = None;
         for (write, loss) in group.into_iter().zip(outcomes) {
             self.unfinished.update(|unfinished| unfinished - 1);
+            self.bytes.update(|bytes| bytes - write.bytes());
             let mut memory = self.memory.borrow_mut();
-            let bytes = memory.bytes() - write.bytes();
+            let bytes = memory.bytes() - write.unreserved_bytes();
             // Shrinking never fails.
             let _ = memory.resize(bytes);
             let applies = |at: &Unreported| {

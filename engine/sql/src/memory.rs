@@ -10,6 +10,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+pub(crate) use account::has_room_for_statement;
 pub use account::{
     Charge, Consumer, Pressure, fullest_consumer, has_room_for, limit_bytes, set_limit,
 };

@@ -1,13 +1,15 @@
 //! `--memory` on real nodes.
 
+use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, RwLock, mpsc};
 use std::time::Duration;
 
 use ringlite::{Client, ClientOptions, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, anonymous_bytes, anonymous_bytes_if_running};
+use serde_json::json;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const ROW_BYTES: u64 = 1_000;
@@ -273,4 +275,62 @@ fn the_status_warns_before_connections_are_rejected() {
         .unwrap();
     drop(clients);
     wait_until("a connection", || open().map_err(|it| it.to_string()));
+}
+
+/// With its parsed copy, it takes most of the memory for requests.
+#[test]
+fn a_large_queued_write_is_stored() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--memory", "48MiB"]);
+    let post = |path, body| crate::http::results(&nodes.addresses()[0], path, &body);
+    post("/db/execute", json!(["CREATE TABLE t (data)"]));
+    let insert = json!([["INSERT INTO t VALUES (?)", "x".repeat(3 << 20)]]);
+    post("/db/execute?queue&wait", insert);
+    let found = post("/db/query", json!(["SELECT length(data) FROM t"]));
+    assert_eq!(found[0]["values"], json!([[3 << 20]]));
+}
+
+#[test]
+fn the_texts_of_prepared_statements_have_a_common_limit() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let open = || {
+        let mut client = Client::connect_to(&nodes.addresses()[0]).unwrap();
+        client.open("app").map(|()| client).unwrap()
+    };
+    let sql = format!("SELECT 1 /* {} */", "x".repeat(100_000));
+    let mut clients = Vec::from_iter((0..10).map(|_| open()));
+    let error = (0..100).find_map(|number| clients[number % 10].prepare(&sql).err());
+    assert!(error.unwrap().to_string().contains("finalize some"));
+    open().prepare(&sql).unwrap();
+}
+
+#[test]
+fn clients_that_do_not_read_leave_memory_for_a_transaction() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let endless = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) \
+                   SELECT randomblob(200000) FROM n";
+    let (gate, (answered, answers)) = (RwLock::new(()), mpsc::channel());
+    let read = || {
+        let mut client = Client::connect_to(&nodes.addresses()[0]).unwrap();
+        client.open("app").unwrap();
+        let ended = client.query_each(endless, &[], |_| {
+            answered.send(None).unwrap();
+            drop(gate.read());
+            ControlFlow::Break(())
+        });
+        drop(answered.send(ended.err()));
+    };
+    std::thread::scope(|scope| {
+        let _closed = gate.write();
+        let error = (0..200).find_map(|_| {
+            scope.spawn(read);
+            answers.recv().unwrap()
+        });
+        assert!(error.unwrap().to_string().contains("other requests"));
+        let mut writer = connect(&nodes.addresses());
+        let script = "BEGIN; INSERT INTO t VALUES (1, randomblob(500000)); COMMIT";
+        writer.execute(script, &[]).unwrap();
+    });
 }

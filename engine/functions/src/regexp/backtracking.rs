@@ -1,12 +1,18 @@
 //! A backtracking matcher that counts all of its work, and stops at a limit.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use fancy_regex::Assertion;
 
 use super::program::{Instruction, Nesting, Program, SCANS_MAX};
 
 const FRAMES_MAX: usize = 1 << 20;
+/// If memory is short, only one match at a time has more frames than this.
+const DEEP_FRAMES: usize = 1 << 14;
 /// Comparing this many bytes counts as one step.
 const BYTES_PER_STEP: usize = 16;
+
+static DEEP_MATCH: Mutex<()> = Mutex::new(());
 
 /// The match needs too many steps or too much memory.
 #[derive(Debug, PartialEq)]
@@ -39,6 +45,8 @@ struct Matcher<'a> {
     text: &'a str,
     steps_left: usize,
     frames: Vec<Frame>,
+    /// Released after the frames.
+    turn: Option<MutexGuard<'static, ()>>,
     slots: Vec<Option<usize>>,
     scanned: [Option<Scanned>; SCANS_MAX],
 }
@@ -49,6 +57,7 @@ pub(super) fn is_match(program: &Program, text: &str, steps_max: usize) -> Resul
         text,
         steps_left: steps_max,
         frames: Vec::new(),
+        turn: None,
         slots: vec![None; program.slots],
         scanned: [None; SCANS_MAX],
     };
@@ -64,6 +73,9 @@ impl Matcher<'_> {
     fn push(&mut self, frame: Frame) -> Result<()> {
         if self.frames.len() == FRAMES_MAX {
             return Err(TooExpensive);
+        }
+        if self.frames.len() == DEEP_FRAMES && self.turn.is_none() && super::is_memory_short() {
+            self.turn = Some(DEEP_MATCH.lock().unwrap_or_else(PoisonError::into_inner));
         }
         self.frames.push(frame);
         Ok(())

@@ -37,6 +37,7 @@ fn describe(node: u64, consumer: Consumer) -> String {
     let (problem, remedy) = match consumer {
         Consumer::Sqlite => ("statements may fail", "run fewer large statements at once"),
         Consumer::Requests => ("large requests wait or fail", "send smaller requests"),
+        Consumer::PreparedStatements => ("it may soon reject further ones", "finalize some"),
         _ => ("it may soon reject connections", "close some"),
     };
     let setting = memory::limit_bytes().map_or("", |_| ", or raise --memory");

@@ -19,6 +19,7 @@ const CONSUMERS: usize = 2;
 const SQLITE_HEAP: usize = 3;
 const REQUESTS: usize = 6;
 const CONNECTIONS_AND_DATABASES: usize = 3;
+const PREPARED_STATEMENTS: usize = 6;
 const PATTERNS: usize = 16;
 const TEMPORARY_FILES: usize = 32;
 
@@ -33,6 +34,8 @@ pub enum Consumer {
     Connections,
     /// What sessions hold outside SQLite.
     Sessions,
+    /// The texts of prepared statements.
+    PreparedStatements,
     /// What databases hold even while they are idle.
     Databases,
     /// The WAL indexes of the databases that are in use.
@@ -49,11 +52,12 @@ pub enum Consumer {
 
 impl Consumer {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Sqlite,
         Self::Requests,
         Self::Connections,
         Self::Sessions,
+        Self::PreparedStatements,
         Self::Databases,
         Self::WalIndexes,
         Self::TemporaryFiles,
@@ -69,6 +73,7 @@ impl Consumer {
             Self::Requests => "requests",
             Self::Connections => "connections",
             Self::Sessions => "sessions",
+            Self::PreparedStatements => "prepared_statements",
             Self::Databases => "databases",
             Self::WalIndexes => "wal_indexes",
             Self::TemporaryFiles => "temporary_files",
@@ -116,10 +121,16 @@ pub fn has_room_for(bytes: usize) -> bool {
     })
 }
 
+/// Whether clients may prepare a further statement that takes `bytes`.
+pub(crate) fn has_room_for_statement(bytes: usize) -> bool {
+    let bytes = Consumer::PreparedStatements.bytes() + bytes;
+    limit_bytes().is_none_or(|limit| bytes <= limit / PREPARED_STATEMENTS)
+}
+
 /// The part of its limit, in percent, that is taken by the consumer which is closest to failing a
 /// request or a connection.
 pub fn fullest_consumer() -> (Consumer, usize) {
-    let lasting_max = LIMIT_BYTES.load(Ordering::Relaxed) / CONNECTIONS_AND_DATABASES;
+    let limit = LIMIT_BYTES.load(Ordering::Relaxed);
     let parts = [
         (Consumer::Sqlite, limits::heap_bytes(), limits::heap_limit()),
         (
@@ -127,7 +138,16 @@ pub fn fullest_consumer() -> (Consumer, usize) {
             Consumer::Requests.bytes(),
             super::budget_bytes(),
         ),
-        (Consumer::Connections, lasting_bytes(), lasting_max),
+        (
+            Consumer::Connections,
+            lasting_bytes(),
+            limit / CONNECTIONS_AND_DATABASES,
+        ),
+        (
+            Consumer::PreparedStatements,
+            Consumer::PreparedStatements.bytes(),
+            limit / PREPARED_STATEMENTS,
+        ),
     ];
     let percent = parts.map(|(consumer, bytes, max)| (consumer, 100 * bytes / max.max(1)));
     percent
@@ -188,6 +208,11 @@ impl Charge {
             .is_none_or(fits)
             .then_some(charge)
             .ok_or(Exhausted::ForNow)
+    }
+
+    /// The amount.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Changes the amount.

@@ -55,13 +55,13 @@ impl SessionConnection {
         policy: Policy,
         check_steps: i32,
     ) -> Result<Self, Error> {
-        let failed = |error: &dyn std::fmt::Display| cannot_open(database, error);
+        let failed = |error: rusqlite::Error| cannot_open(database, &error);
         let mut connection = connection_to(database, policy.attaches_in.is_none())?;
         let counts = Arc::new(Counts::default());
         let watch = Watch::new();
         configure(&mut connection, database, policy, &watch)
             .and_then(|()| counts.install(&connection))
-            .map_err(|error| failed(&error))?;
+            .map_err(failed)?;
         ringlite_vfs::accompany(&connection, "main", watch.clone());
         let own = SessionDatabase {
             schema: c"main".into(),
@@ -72,7 +72,7 @@ impl SessionConnection {
         watch
             .watch_progress(&connection, check_steps)
             .and_then(|()| joint.install(&mut connection))
-            .map_err(|error| failed(&error))?;
+            .map_err(failed)?;
         Ok(Self {
             implicit: Cell::default(),
             controls: RefCell::default(),

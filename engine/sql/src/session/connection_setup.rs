@@ -1,11 +1,12 @@
 //! Opens and configures a session's connection.
 
+use std::error::Error as StdError;
 use std::sync::Arc;
 
-use ringlite_replica::Error;
+use ringlite_replica::{BusyReason, Error};
 use ringlite_vfs::{Database, VfsError};
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, ffi};
+use rusqlite::{Connection, ErrorCode, ffi};
 
 use crate::authorizer::{self, Policy};
 use crate::functions::Defined;
@@ -47,7 +48,13 @@ pub(super) fn connection_to(database: &Database, only_reads: bool) -> Result<Con
     })
 }
 
-pub(super) fn cannot_open(database: &Database, error: &dyn std::fmt::Display) -> Error {
+pub(super) fn cannot_open(database: &Database, error: &(dyn StdError + 'static)) -> Error {
+    let causes = std::iter::successors(Some(error), |it| (*it).source());
+    let mut codes =
+        causes.filter_map(|it| it.downcast_ref::<rusqlite::Error>()?.sqlite_error_code());
+    if codes.any(|code| code == ErrorCode::OutOfMemory) {
+        return Error::busy(BusyReason::Memory);
+    }
     Error::Sqlite {
         code: ffi::SQLITE_CANTOPEN,
         message: format!("cannot open database {:?}: {error}", database.name()),

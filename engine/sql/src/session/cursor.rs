@@ -1,6 +1,7 @@
 //! A running query, whose rows the client fetches in batches.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringlite_replica::Error;
 use ringlite_replica::request::RowLimit;
@@ -10,10 +11,15 @@ use super::connection::SessionConnection;
 use super::read_validation::{ReadValidation, RecordedRead};
 use super::statement_cache::{Home, Ready, Statements};
 use super::{PAUSE_BYTES, PAUSE_ROWS};
+use crate::limits::{heap_bytes, heap_limit};
 use crate::memory::{Consumer, Reservation, budget_bytes};
 use crate::statement::{Statement, Step};
 
 const SMALL_BATCH_BYTES: usize = 4 << 10;
+/// So many streams are admitted however full SQLite's heap is.
+const STREAMS_MIN: usize = 16;
+
+static STREAMS: AtomicUsize = AtomicUsize::new(0);
 
 /// A query that has started.
 pub(super) struct Cursor {
@@ -23,6 +29,17 @@ pub(super) struct Cursor {
     limit: RowLimit,
     /// The rows so far, if the query may have to be repeated for read validation.
     read: Option<RecordedRead>,
+    /// Set once it waits for its client.
+    stream: Option<Stream>,
+}
+
+/// Counts a query that holds SQLite's memory between two batches.
+struct Stream;
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        STREAMS.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The result of [`Cursor::fetch`].
@@ -43,7 +60,19 @@ impl Cursor {
             home: ready.home,
             limit,
             read,
+            stream: None,
         }
+    }
+
+    /// Whether it may stay open after a batch. Clients that read slowly must leave a quarter of
+    /// SQLite's heap to other work, so further reads are rejected before their first rows.
+    pub(super) fn admit_as_stream(&mut self, has_write_lock: bool) -> bool {
+        if self.stream.is_some() || has_write_lock || !self.statement.is_readonly() {
+            return true;
+        }
+        let others = STREAMS.fetch_add(1, Ordering::Relaxed);
+        self.stream = Some(Stream);
+        others < STREAMS_MIN || heap_bytes() <= heap_limit() / 4 * 3
     }
 
     pub(super) fn statement(&self) -> &Statement {
@@ -82,7 +111,7 @@ impl Cursor {
             self.read.iter_mut().for_each(|read| read.add(&row));
             rows.push(row);
             bytes += row_bytes;
-            let is_full = self.is_batch_full(bytes, memory.is_some());
+            let is_full = self.is_batch_full(bytes, memory.as_deref());
             // A stopped write continues until it fails, since a reset would commit it.
             if is_full && !(writes && connection.watch().is_stopped()) {
                 // Before the pause below, during which the run would hold a huge row.
@@ -134,19 +163,29 @@ impl Cursor {
         let Some(memory) = memory else {
             return self.statement.row();
         };
-        let (row, row_bytes) = (self.statement).row_within(|it| Ok(memory.resize(bytes + it)?))?;
-        match (memory.resize(bytes + row_bytes), self.limit) {
-            // The batch ends with this row.
-            (Err(_), RowLimit::Batches { .. }) | (Ok(()), _) => Ok((row, row_bytes)),
-            (Err(exhausted), _) => Err(exhausted.into()),
+        let is_batch = matches!(self.limit, RowLimit::Batches { .. });
+        let (row, row_bytes) =
+            self.statement
+                .row_within(|copied| match memory.resize(bytes + copied) {
+                    // A row that fits alone is delivered.
+                    Err(_) if is_batch => Ok(memory.resize(copied)?),
+                    resized => Ok(resized?),
+                })?;
+        match memory.resize(bytes + row_bytes) {
+            Err(exhausted) if !is_batch => Err(exhausted.into()),
+            _ => Ok((row, row_bytes)),
         }
     }
 
-    /// Batches that count in the budget become small once half of it is used.
-    fn is_batch_full(&self, bytes: usize, is_counted: bool) -> bool {
-        let is_short = || Consumer::Requests.bytes() > budget_bytes() / 2;
+    /// Batches that count in the budget become small once half of it is used, and end with the
+    /// first row that does not fit.
+    fn is_batch_full(&self, bytes: usize, memory: Option<&Reservation>) -> bool {
+        let is_short = |memory: &Reservation| {
+            memory.bytes() < bytes
+                || bytes >= SMALL_BATCH_BYTES && Consumer::Requests.bytes() > budget_bytes() / 2
+        };
         matches!(self.limit, RowLimit::Batches { bytes: max }
-            if bytes >= max || is_counted && bytes >= SMALL_BATCH_BYTES && is_short())
+            if bytes >= max || memory.is_some_and(is_short))
     }
 
     /// Ends the query, and returns its statement to the cache.

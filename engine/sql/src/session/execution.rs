@@ -1,7 +1,7 @@
 //! Prepares and runs a client's statements, scripts and queries.
 
 use ringlite_replica::{
-    Error,
+    BusyReason, Error,
     request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
     rows::Value,
 };
@@ -241,6 +241,7 @@ impl SqlSession {
 
     /// Reads a batch of rows. `step` is the result of its first step.
     fn fetch_from(&mut self, step: Step) -> Result<Reply, Error> {
+        let has_write_lock = self.has_write_lock();
         let cursor = self.cursor.as_mut().expect("the query is running");
         let fetched = cursor.fetch(&self.connection, step, self.rows_memory.as_mut());
         if fetched.is_last {
@@ -248,6 +249,9 @@ impl SqlSession {
             if fetched.commits {
                 ended?;
             }
+        } else if !cursor.admit_as_stream(has_write_lock) {
+            drop(self.end_query());
+            return Err(Error::busy(BusyReason::Memory));
         }
         fetched.rows.map(Reply::Rows)
     }

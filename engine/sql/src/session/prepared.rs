@@ -9,12 +9,16 @@ use std::sync::Arc;
 use ringlite_replica::{BusyReason, Error, request::StatementId};
 use rusqlite::ffi;
 
+use crate::memory::{Charge, Consumer, has_room_for_statement};
 use crate::statement::Statement;
 
 /// The most statements that a session may prepare.
 const STATEMENTS_MAX: usize = 32_768;
 /// The limit for the total size of their texts.
 const TEXT_BYTES_MAX: usize = 16 << 20;
+/// A session may keep this much, or a single statement, even if those of all sessions together have
+/// reached their limit.
+const TEXT_BYTES_ASSURED: usize = 4 << 10;
 /// The limits for statements that stay compiled: their number, and their memory as SQLite reports
 /// it.
 const COMPILED_MAX: usize = 1_024;
@@ -41,12 +45,12 @@ enum Slot {
 }
 
 /// The prepared statements of a session. The id of each is its index in `slots`.
-#[derive(Default)]
 pub(super) struct PreparedStatements {
     slots: Vec<Slot>,
     /// No slot before this one is free.
     first_free: usize,
-    text_bytes: usize,
+    /// The size of their texts.
+    texts: Charge,
     compiled: usize,
     compiled_bytes: usize,
     /// Counts the uses of all statements, to order them by recency.
@@ -54,12 +58,30 @@ pub(super) struct PreparedStatements {
 }
 
 impl PreparedStatements {
+    pub(super) fn new() -> Self {
+        Self {
+            slots: Vec::new(),
+            first_free: 0,
+            texts: Charge::new(Consumer::PreparedStatements, 0),
+            compiled: 0,
+            compiled_bytes: 0,
+            uses: 0,
+        }
+    }
+
     /// Checks that another statement with a text of this length is within the limits.
     pub(super) fn check_capacity(&self, text_bytes: usize) -> Result<(), Error> {
         let is_full = self.next_free() >= STATEMENTS_MAX;
-        match is_full || self.text_bytes + text_bytes > TEXT_BYTES_MAX {
-            true => Err(Error::busy(BusyReason::PreparedStatements)),
-            false => Ok(()),
+        let own_bytes = self.texts.bytes() + text_bytes;
+        if is_full || own_bytes > TEXT_BYTES_MAX {
+            return Err(Error::busy(BusyReason::PreparedStatements));
+        }
+        match own_bytes <= TEXT_BYTES_ASSURED
+            || self.texts.bytes() == 0
+            || has_room_for_statement(text_bytes)
+        {
+            true => Ok(()),
+            false => Err(Error::busy(BusyReason::PreparedStatements)),
         }
     }
 
@@ -76,7 +98,7 @@ impl PreparedStatements {
             self.slots.push(Slot::Free);
         }
         self.first_free = index + 1;
-        self.text_bytes += text_bytes(&statement);
+        self.texts.set(self.texts.bytes() + text_bytes(&statement));
         let id = StatementId(u32::try_from(index).unwrap_or(u32::MAX));
         self.put_back(id, statement);
         id
@@ -173,9 +195,10 @@ impl PreparedStatements {
             Slot::Compiled(prepared) => {
                 self.compiled -= 1;
                 self.compiled_bytes -= prepared.bytes;
-                self.text_bytes -= text_bytes(&prepared.statement);
+                self.texts
+                    .set(self.texts.bytes() - text_bytes(&prepared.statement));
             }
-            Slot::Text(text) => self.text_bytes -= text.len(),
+            Slot::Text(text) => self.texts.set(self.texts.bytes() - text.len()),
             Slot::Running => unreachable!("the query was ended"),
             Slot::Free => return Err(no_statement(id)),
         }

@@ -114,7 +114,7 @@ pub(super) struct Statements {
 impl Statements {
     pub(super) fn new() -> Self {
         Self {
-            prepared: PreparedStatements::default(),
+            prepared: PreparedStatements::new(),
             texts: StatementCache::new(TEXT_CACHE_STATEMENTS),
         }
     }

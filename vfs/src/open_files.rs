@@ -13,7 +13,14 @@ use crate::error::VfsError;
 pub(crate) struct OpenFiles {
     count_max: usize,
     /// The next to be closed is first. Locked before any [`State`].
-    open: Mutex<VecDeque<Weak<Mutex<State>>>>,
+    open: Mutex<VecDeque<Weak<Shared>>>,
+}
+
+struct Shared {
+    path: PathBuf,
+    /// Its device and inode.
+    identity: (u64, u64),
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
@@ -29,10 +36,7 @@ struct State {
 
 /// A file that is open only while it is among the recently used ones.
 pub(crate) struct ReopenedFile {
-    path: PathBuf,
-    /// Its device and inode.
-    identity: (u64, u64),
-    state: Arc<Mutex<State>>,
+    shared: Arc<Shared>,
     all: Arc<OpenFiles>,
 }
 
@@ -45,18 +49,18 @@ impl OpenFiles {
     /// Opens an existing file for reading and writing.
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<ReopenedFile> {
         let (file, identity) = self.open_in_free_place(&path)?;
-        let state = Arc::new(Mutex::new(State {
+        let state = Mutex::new(State {
             file: Some(Arc::new(file)),
             ..State::default()
-        }));
-        locked(&self.open).push_back(Arc::downgrade(&state));
-        let all = Arc::clone(self);
-        Ok(ReopenedFile {
+        });
+        let shared = Arc::new(Shared {
             path,
             identity,
             state,
-            all,
-        })
+        });
+        locked(&self.open).push_back(Arc::downgrade(&shared));
+        let all = Arc::clone(self);
+        Ok(ReopenedFile { shared, all })
     }
 
     fn open_in_free_place(&self, path: &Path) -> io::Result<(File, (u64, u64))> {
@@ -74,7 +78,8 @@ impl OpenFiles {
         Ok((file, identity))
     }
 
-    /// A file with unsynced writes stays open, or a failed write-back might not be reported.
+    /// A file with unsynced writes stays open, or a failed write-back might not be reported. One
+    /// that has lost its name stays open for good, since this may be the last copy of its data.
     fn close_down_to(&self, count: usize) {
         let (mut open, mut closed) = (locked(&self.open), Vec::new());
         for _ in 0..2 * open.len() {
@@ -84,16 +89,26 @@ impl OpenFiles {
             let Some(shared) = open.pop_front().and_then(|it| it.upgrade()) else {
                 continue;
             };
-            let mut state = locked(&shared);
+            let mut state = locked(&shared.state);
             let is_busy = (state.file.as_ref()).is_some_and(|it| Arc::strong_count(it) > 1);
             match std::mem::take(&mut state.is_used) || is_busy || state.has_unsynced_writes() {
                 true => open.push_back(Arc::downgrade(&shared)),
+                false if !state.is_ended && shared.has_lost_its_name() => {}
                 false => closed.extend(state.file.take()),
             }
         }
         // Closing a deleted file frees its blocks, which must not hold up other threads.
         drop(open);
         drop(closed);
+    }
+}
+
+impl Shared {
+    fn has_lost_its_name(&self) -> bool {
+        match self.path.metadata() {
+            Ok(named) => identity_of(&named) != self.identity,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 }
 
@@ -105,12 +120,12 @@ impl State {
 
 impl ReopenedFile {
     pub(crate) fn path(&self) -> &Path {
-        &self.path
+        &self.shared.path
     }
 
     /// The file, unless it is closed.
     pub(crate) fn if_open(&self) -> Option<Arc<File>> {
-        let mut state = locked(&self.state);
+        let mut state = locked(&self.shared.state);
         state.is_used = true;
         state.file.clone()
     }
@@ -120,23 +135,23 @@ impl ReopenedFile {
         if let Some(file) = self.if_open() {
             return Ok(file);
         }
-        let opened = self.all.open_in_free_place(&self.path);
-        let (mut open, mut state) = (locked(&self.all.open), locked(&self.state));
+        let opened = self.all.open_in_free_place(&self.shared.path);
+        let (mut open, mut state) = (locked(&self.all.open), locked(&self.shared.state));
         if let Some(file) = &state.file {
             return Ok(Arc::clone(file));
         }
         // This is checked only now, since the database ends before its name is reused.
         if state.is_ended {
-            let name = self.path.file_name().unwrap_or_default();
+            let name = self.shared.path.file_name().unwrap_or_default();
             let name = name.to_string_lossy().into_owned();
             return Err(VfsError::Removed { name });
         }
         let (file, identity) = opened.map_err(|error| self.failed("open", error))?;
-        if identity != self.identity {
+        if identity != self.shared.identity {
             let error = io::Error::other("another file has taken its place");
             return Err(self.failed("open", error));
         }
-        open.push_back(Arc::downgrade(&self.state));
+        open.push_back(Arc::downgrade(&self.shared));
         Ok(Arc::clone(state.file.insert(Arc::new(file))))
     }
 
@@ -157,48 +172,45 @@ impl ReopenedFile {
     ) -> Result<T, VfsError> {
         let file = self.get()?;
         let written = write(&file);
-        locked(&self.state).writes += 1;
+        locked(&self.shared.state).writes += 1;
         written.map_err(|error| self.failed(operation, error))
     }
 
     /// Makes the content and the size durable.
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
-        let writes = locked(&self.state).writes;
+        let writes = locked(&self.shared.state).writes;
         match self.read("sync", File::sync_data) {
             Ok(()) | Err(VfsError::Removed { .. }) => {}
             Err(error) => return Err(error),
         }
-        let mut state = locked(&self.state);
+        let mut state = locked(&self.shared.state);
         state.synced_writes = state.synced_writes.max(writes);
         Ok(())
     }
 
     /// Lets it be closed without a sync, because its writes will be repeated.
     pub(crate) fn abandon_writes(&self) {
-        let mut state = locked(&self.state);
+        let mut state = locked(&self.shared.state);
         state.synced_writes = state.writes;
     }
 
     /// From now on it is not opened again.
     pub(crate) fn end(&self) {
-        locked(&self.state).is_ended = true;
+        locked(&self.shared.state).is_ended = true;
     }
 
     /// Whether its path has come to name another file, or none.
     pub(crate) fn has_lost_its_name(&self) -> bool {
-        match self.path.metadata() {
-            Ok(named) => identity_of(&named) != self.identity,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
+        self.shared.has_lost_its_name()
     }
 
     pub(crate) fn failed(&self, operation: &'static str, error: io::Error) -> VfsError {
-        VfsError::io(operation, &self.path, error)
+        VfsError::io(operation, &self.shared.path, error)
     }
 
     #[cfg(test)]
     pub(crate) fn swap(&self, file: Arc<File>) -> Arc<File> {
-        locked(&self.state).file.replace(file).unwrap()
+        locked(&self.shared.state).file.replace(file).unwrap()
     }
 }
 
@@ -233,7 +245,7 @@ mod tests {
     }
 
     fn is_open(file: &ReopenedFile) -> bool {
-        locked(&file.state).file.is_some()
+        locked(&file.shared.state).file.is_some()
     }
 
     #[test]
@@ -253,6 +265,17 @@ mod tests {
         read_others();
         assert!(!is_open(&files[0]));
         assert_eq!(first_byte(&files[0]).unwrap(), 9);
+    }
+
+    #[test]
+    fn a_file_that_is_deleted_while_it_is_open_stays_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let [others @ .., deleted] = open::<5>(directory.path());
+        std::fs::remove_file(deleted.path()).unwrap();
+        for file in others.iter().cycle().take(8) {
+            first_byte(file).unwrap();
+        }
+        assert_eq!(first_byte(&deleted).unwrap(), 4);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Warns of database files that were deleted, moved or replaced while the node runs.
 //!
-//! The node keeps using the open file, whose data ends when it is closed. Until then an operator
-//! can still save it.
+//! If the file was open, the node keeps using it until it stops, and an operator can still save it.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -69,9 +68,10 @@ impl Repairs {
             warn!("{prefix}the files of these databases were deleted or replaced: {names:?}");
             format!(
                 "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
-                 and loses it when it stops or closes the file. Move it back, or save every \
-                 database that its log names with `ringlite backup` now. If another member has \
-                 the files, restart this node, or replace it if the format level is below 10. \
+                 and loses it when it stops. Move it back, or save every database that its log \
+                 names with `ringlite backup` now, which fails for an idle one whose file was \
+                 closed. If another member has the files, restart this node, or replace it if \
+                 the format level is below 10. \
                  Otherwise load the backups with `ringlite restore --replace`, or into a new node \
                  if the whole directory is gone"
             )

@@ -235,7 +235,7 @@ impl Shard {
                     executor::spawn(back_up(Rc::clone(self), database, true, chunks)).detach();
                 }
                 ShardCommand::PinDatabases(wanted, to) => {
-                    drop(to.send(self.pin_databases(&wanted)))
+                    drop(to.send(self.pin_databases(&wanted)));
                 }
                 ShardCommand::TermAt(index, reply) => {
                     let _ = reply.send(self.with_replica(|replica| replica.term_at(index)));

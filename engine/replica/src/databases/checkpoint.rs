@@ -329,7 +329,7 @@ impl Databases {
             state.file.held_by = (end < newest).then_some(obstacle);
             match state.file.held_by {
                 Some(Obstacle::LostFile) => {
-                    state.file.not_before = context.now + LOST_FILE_RETRY_TICKS
+                    state.file.not_before = context.now + LOST_FILE_RETRY_TICKS;
                 }
                 Some(_) => state.file.not_before = context.now + RETRY_TICKS,
                 None => {}

@@ -12,7 +12,7 @@ EXAMPLE = re.compile(r"(?m)^\$ ((?:'[^']*'|[^'\n])*)\n((?:(?!\$ ).*\n)*)")
 # What differs between runs and builds.
 VARYING = re.compile(
     r'(?<=")(\w*index|term|time\w*|version|commit|format_level_max|sequence_number|\w+_ms)":[^,}]+'
-    r'|"warnings":\[.*\]|"baton":"[^"]+"|[0-9a-f]{16}(-\d+)+'
+    r'|"consumers":\[[^]]+\]|"warnings":\[.*\]|"baton":"[^"]+"|[0-9a-f]{16}(-\d+)+'
 )
 
 

@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 use std::sync::Arc;
 
-use ringlite_replica::{BusyReason, Error};
+use ringlite_replica::Error;
 use ringlite_vfs::{Database, VfsError};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, ffi};
@@ -53,7 +53,12 @@ pub(super) fn cannot_open(database: &Database, error: &(dyn StdError + 'static))
     let mut codes =
         causes.filter_map(|it| it.downcast_ref::<rusqlite::Error>()?.sqlite_error_code());
     if codes.any(|code| code == ErrorCode::OutOfMemory) {
-        return Error::busy(BusyReason::Memory);
+        return Error::Sqlite {
+            code: ffi::SQLITE_NOMEM,
+            message: "out of memory: this node's memory limit for SQLite leaves no room for \
+                      another session: retry later, or close some"
+                .into(),
+        };
     }
     Error::Sqlite {
         code: ffi::SQLITE_CANTOPEN,

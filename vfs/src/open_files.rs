@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::{File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -18,13 +18,13 @@ pub(crate) struct OpenFiles {
 
 struct Shared {
     path: PathBuf,
-    /// Its device and inode.
-    identity: (u64, u64),
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// Its device and inode.
+    identity: (u64, u64),
     file: Option<Arc<File>>,
     /// Whether it was used since it last came up for closing.
     is_used: bool,
@@ -50,14 +50,11 @@ impl OpenFiles {
     pub(crate) fn open(self: &Arc<Self>, path: PathBuf) -> io::Result<ReopenedFile> {
         let (file, identity) = self.open_in_free_place(&path)?;
         let state = Mutex::new(State {
+            identity,
             file: Some(Arc::new(file)),
             ..State::default()
         });
-        let shared = Arc::new(Shared {
-            path,
-            identity,
-            state,
-        });
+        let shared = Arc::new(Shared { path, state });
         locked(&self.open).push_back(Arc::downgrade(&shared));
         let all = Arc::clone(self);
         Ok(ReopenedFile { shared, all })
@@ -93,22 +90,13 @@ impl OpenFiles {
             let is_busy = (state.file.as_ref()).is_some_and(|it| Arc::strong_count(it) > 1);
             match std::mem::take(&mut state.is_used) || is_busy || state.has_unsynced_writes() {
                 true => open.push_back(Arc::downgrade(&shared)),
-                false if !state.is_ended && shared.has_lost_its_name() => {}
+                false if !state.is_ended && has_lost_its_name(&shared.path, state.identity) => {}
                 false => closed.extend(state.file.take()),
             }
         }
         // Closing a deleted file frees its blocks, which must not hold up other threads.
         drop(open);
         drop(closed);
-    }
-}
-
-impl Shared {
-    fn has_lost_its_name(&self) -> bool {
-        match self.path.metadata() {
-            Ok(named) => identity_of(&named) != self.identity,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
     }
 }
 
@@ -147,7 +135,7 @@ impl ReopenedFile {
             return Err(VfsError::Removed { name });
         }
         let (file, identity) = opened.map_err(|error| self.failed("open", error))?;
-        if identity != self.shared.identity {
+        if identity != state.identity {
             let error = io::Error::other("another file has taken its place");
             return Err(self.failed("open", error));
         }
@@ -176,11 +164,14 @@ impl ReopenedFile {
         written.map_err(|error| self.failed(operation, error))
     }
 
-    /// Makes the content and the size durable.
+    /// Makes the content and the size durable, unless the file is removed or [gone](Self::is_gone).
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
         let writes = locked(&self.shared.state).writes;
         match self.read("sync", File::sync_data) {
             Ok(()) | Err(VfsError::Removed { .. }) => {}
+            Err(VfsError::Io {
+                operation: "open", ..
+            }) if self.has_lost_its_name() => {}
             Err(error) => return Err(error),
         }
         let mut state = locked(&self.shared.state);
@@ -201,7 +192,27 @@ impl ReopenedFile {
 
     /// Whether its path has come to name another file, or none.
     pub(crate) fn has_lost_its_name(&self) -> bool {
-        self.shared.has_lost_its_name()
+        let identity = locked(&self.shared.state).identity;
+        has_lost_its_name(self.path(), identity)
+    }
+
+    /// Whether it is closed and has lost its name, so that its content is out of reach.
+    pub(crate) fn is_gone(&self) -> bool {
+        let state = locked(&self.shared.state);
+        let is_closed = state.file.is_none() && !state.is_ended;
+        drop(state);
+        is_closed && self.has_lost_its_name()
+    }
+
+    /// Continues with a new, empty file in the place of one that [is gone](Self::is_gone). Fails if
+    /// the path names a file.
+    pub(crate) fn start_anew(&self) -> Result<(), VfsError> {
+        let mut options = File::options();
+        options.write(true).create_new(true).mode(0o600);
+        let created = options.open(self.path()).and_then(|file| file.metadata());
+        let metadata = created.map_err(|error| self.failed("create", error))?;
+        locked(&self.shared.state).identity = identity_of(&metadata);
+        Ok(())
     }
 
     pub(crate) fn failed(&self, operation: &'static str, error: io::Error) -> VfsError {
@@ -211,6 +222,13 @@ impl ReopenedFile {
     #[cfg(test)]
     pub(crate) fn swap(&self, file: Arc<File>) -> Arc<File> {
         locked(&self.shared.state).file.replace(file).unwrap()
+    }
+}
+
+fn has_lost_its_name(path: &Path, identity: (u64, u64)) -> bool {
+    match path.metadata() {
+        Ok(named) => identity_of(&named) != identity,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 

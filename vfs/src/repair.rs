@@ -21,6 +21,7 @@ use crate::frames::{FrameFault, Image};
 use crate::header::CommitPoint;
 use crate::lock;
 use crate::main_file;
+use crate::open_files::ReopenedFile;
 use crate::page::{Page, PageNumber};
 use crate::patch::Patch;
 use crate::pin::Pin;
@@ -148,17 +149,39 @@ impl Database {
         self.inner.file.file().has_lost_its_name() && self.inner.require_present().is_ok()
     }
 
+    /// Whether the file with one of the [`DATABASE_FILE_SUFFIXES`](crate::DATABASE_FILE_SUFFIXES)
+    /// was deleted, moved or replaced while it was closed. This blocks.
+    pub fn is_file_gone(&self, suffix: &str) -> bool {
+        self.file_with(suffix).is_gone()
+    }
+
+    /// Creates an empty file in the place of one that [is gone](Database::is_file_gone), and
+    /// reports corruption. It is then as if the file had been overwritten: the checksums in memory
+    /// reject each page until it is repaired.
+    ///
+    /// Fails if another file has its name, or with an IO error.
+    pub fn replace_gone_file(&self, suffix: &str) -> Result<(), VfsError> {
+        self.file_with(suffix).start_anew()?;
+        let (inner, first) = (&*self.inner, PageNumber(1));
+        inner.record_corruption(first, &inner.file.corruption(first));
+        Ok(())
+    }
+
+    fn file_with(&self, suffix: &str) -> &ReopenedFile {
+        match suffix.is_empty() {
+            true => self.inner.file.file(),
+            false => self.inner.file.sums().file(),
+        }
+    }
+
     /// Another handle of the open file with one of the
     /// [`DATABASE_FILE_SUFFIXES`](crate::DATABASE_FILE_SUFFIXES), which may have lost its name.
     /// Use it only to read at an offset.
     ///
     /// Fails if the process has no file descriptor left.
     pub fn duplicate_file(&self, suffix: &str) -> std::io::Result<std::fs::File> {
-        let file = match suffix.is_empty() {
-            true => self.inner.file.file(),
-            false => self.inner.file.sums().file(),
-        };
-        file.get().map_err(std::io::Error::other)?.try_clone()
+        let file = self.file_with(suffix).get();
+        file.map_err(std::io::Error::other)?.try_clone()
     }
 
     /// Whether the file is open, but has no name any more.

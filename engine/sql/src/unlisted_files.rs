@@ -7,7 +7,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_runtime::set_aside::SetAside;
-use ringlite_vfs::{Database, VfsError, holds_data, is_companion, seems_to_match_checksums};
+use ringlite_vfs::{
+    DATABASE_FILE_SUFFIXES, Database, VfsError, holds_data, is_companion, seems_to_match_checksums,
+};
 
 use super::{Sql, io_error};
 
@@ -30,6 +32,28 @@ impl Sql {
             self.set_aside(name)?;
         }
         self.vfs.remove(name)
+    }
+
+    /// Puts empty files in the place of those of a database that are
+    /// [gone](Database::is_file_gone), for a repair. Another database file there is set aside.
+    pub fn replace_gone_files(&self, id: DatabaseId) -> Result<(), VfsError> {
+        let Some(database) = self.databases.get(&id) else {
+            return Ok(());
+        };
+        for suffix in DATABASE_FILE_SUFFIXES {
+            if !database.is_file_gone(suffix) {
+                continue;
+            }
+            self.restore_directories()?;
+            if suffix.is_empty() {
+                self.set_aside(database.name())?;
+            }
+            let path = self.directory.join(format!("{}{suffix}", database.name()));
+            // If a file stays, the next call reports that.
+            drop(std::fs::remove_file(path));
+            database.replace_gone_file(suffix)?;
+        }
+        Ok(())
     }
 
     /// Creates directories again that an operator has removed while the node runs. Otherwise the

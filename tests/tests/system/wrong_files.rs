@@ -122,6 +122,43 @@ fn a_voter_fetches_a_missing_older_or_foreign_file() {
     }
 }
 
+#[test]
+fn closed_files_that_are_deleted_or_replaced_are_repaired_without_a_restart() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    let (app, other) = (path_of(&nodes, 2, "app"), path_of(&nodes, 2, "other"));
+    let mut tenants = (0..).map(|number| format!("tenant-{number}"));
+    wait_until("closed files", || {
+        for name in tenants.by_ref().take(20) {
+            session(&nodes, &name)
+                .execute("CREATE TABLE t (a)", &[])
+                .unwrap();
+        }
+        let open = std::fs::read_dir(format!("/proc/{}/fd", nodes.process_of(2))).unwrap();
+        let mut open = open.flatten().flat_map(|it| it.path().read_link());
+        let is_open = open.any(|it| [&app, &other].contains(&&it.with_extension("")));
+        (!is_open).then_some(()).ok_or_else(String::new)
+    });
+    std::fs::write(directory.path().join("foreign"), [7; 9000]).unwrap();
+    std::fs::rename(directory.path().join("foreign"), other).unwrap();
+    std::fs::remove_file(app.with_extension("sum")).unwrap();
+    std::fs::remove_file(app).unwrap();
+    let update = "UPDATE t SET a = randomblob(1000) WHERE rowid = 50";
+    session(&nodes, "app").execute(update, &[]).unwrap();
+    wait_for_log(&nodes, 2, "repaired database", 2);
+    let kept = nodes.nodes[2]
+        .data
+        .join("shard-0/set-aside/other.unlisted-1");
+    assert_eq!(std::fs::read(kept).unwrap(), [7; 9000]);
+    for _ in 0..2 {
+        nodes.assert_identical("app");
+        nodes.assert_identical("other");
+        nodes.stop(2);
+        nodes.restart(2);
+    }
+    assert_eq!(nodes.words(2).matches("repaired database").count(), 2);
+}
+
 /// The pages that were changed last are bad everywhere, so all three files look like older copies.
 #[test]
 fn files_with_different_bad_pages_repair_each_other() {

@@ -1,17 +1,31 @@
-//! Warns of database files that were deleted, moved or replaced while the node runs.
+//! Finds database files that were deleted, moved or replaced while the node runs.
 //!
-//! If the file was open, the node keeps using it until it stops, and an operator can still save it.
+//! If the file was open, the node warns and keeps using it until it stops, so that an operator can
+//! still save it. If it was closed, the node fetches its pages from another member.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringlite_raft::LogIndex;
+use ringlite_replica::DatabaseId;
 use ringlite_runtime::executor;
 use ringlite_runtime::set_aside::SetAside;
-use ringlite_vfs::Database;
+use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database};
 
 use super::Repairs;
 
 const INTERVAL: Duration = Duration::from_secs(3);
+/// The most repairs that begin in each interval.
+const REPAIRS_MAX: usize = 256;
+
+/// A database with a file that has lost its name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Lost {
+    name: String,
+    id: DatabaseId,
+    /// Whether one of its two files is also closed, and so out of reach.
+    is_gone: bool,
+}
 
 impl Repairs {
     /// Examines the files only when their directory has changed, since there may be thousands. It
@@ -38,8 +52,8 @@ impl Repairs {
             let earlier = std::mem::replace(&mut suspects, self.find_lost_files().await);
             let confirmed = suspects
                 .iter()
-                .filter(|name| earlier.binary_search(name).is_ok());
-            let confirmed = Vec::from_iter(confirmed.cloned());
+                .filter(|file| earlier.binary_search(file).is_ok());
+            let confirmed = self.start_repairs(confirmed).await;
             if confirmed != lost {
                 lost = confirmed;
                 self.report_lost_files(&lost);
@@ -47,18 +61,55 @@ impl Repairs {
         }
     }
 
-    /// The names of the databases, in order.
-    async fn find_lost_files(&self) -> Vec<String> {
+    /// The result is sorted.
+    async fn find_lost_files(&self) -> Vec<Lost> {
         let open = self.sql.borrow().open_databases();
+        let examine = |database: &Database| {
+            let is_gone = DATABASE_FILE_SUFFIXES
+                .iter()
+                .any(|it| database.is_file_gone(it));
+            (is_gone || database.has_lost_its_file()).then(|| Lost {
+                name: database.name().to_owned(),
+                id: DatabaseId(LogIndex(database.label())),
+                is_gone,
+            })
+        };
         executor::unblock(move || {
-            let lost = open.iter().filter(|database| database.has_lost_its_file());
-            let mut names = Vec::from_iter(lost.map(|database| database.name().to_owned()));
+            let mut lost = Vec::from_iter(open.iter().filter_map(examine));
             // These may be the last handles of databases that were dropped meanwhile.
             open.into_iter().for_each(Database::free);
-            names.sort_unstable();
-            names
+            lost.sort_unstable();
+            lost
         })
         .await
+    }
+
+    /// Returns the names of the databases that remain without a repair.
+    async fn start_repairs(&self, files: impl Iterator<Item = &Lost>) -> Vec<String> {
+        let (mut names, mut attempts) = (Vec::new(), 0..REPAIRS_MAX);
+        for file in files {
+            if !(file.is_gone && attempts.next().is_some() && self.start_repair(file).await) {
+                names.push(file.name.clone());
+            }
+        }
+        names
+    }
+
+    /// The name stays free for the right file unless another member has the database. Without a
+    /// digest, a restart during the repair could not tell that the new file is incomplete.
+    async fn start_repair(&self, file: &Lost) -> bool {
+        if self.replica.with(|it| it.logged_digest(file.id)).is_none()
+            || self.right_checksums(file.id, u32::MAX).await.is_err()
+            || self.halt.is_raised()
+        {
+            return false;
+        }
+        let (name, replaced) = (&file.name, self.sql.borrow().replace_gone_files(file.id));
+        match &replaced {
+            Ok(()) => warn!("a file of database {name} is gone, and is fetched from other nodes"),
+            Err(error) => debug!("cannot replace a file of database {name} yet: {error}"),
+        }
+        replaced.is_ok()
     }
 
     /// Only the log names the databases, since every user can read the warnings.

@@ -113,7 +113,7 @@ impl Repairs {
     }
 
     /// The checksums of the pages from `first` on, and the member that has supplied them.
-    async fn right_checksums(
+    pub(super) async fn right_checksums(
         &self,
         id: DatabaseId,
         first: u32,

@@ -2,19 +2,20 @@
 //! which SQLite uses.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
 
 /// Only a binary may refer to its allocator. The Python module, which includes this crate, could
 /// not be loaded with mimalloc's thread-local storage.
-static OF_PROGRAM: OnceLock<fn()> = OnceLock::new();
+static OF_PROGRAM: OnceLock<fn() -> &'static AtomicUsize> = OnceLock::new();
 
-pub(crate) fn register(return_promptly: fn()) {
+pub(crate) fn register(return_promptly: fn() -> &'static AtomicUsize) {
     OF_PROGRAM.get_or_init(|| return_promptly);
 }
 
 /// Otherwise the process would keep its peak after a few large values, beyond `--memory`.
 pub(crate) fn return_memory_promptly() {
     if let Some(return_promptly) = OF_PROGRAM.get() {
-        return_promptly();
+        ringlite_sql::memory::count_for_trim(return_promptly());
     }
     #[cfg(target_env = "gnu")]
     // SAFETY: the call only releases free pages.

@@ -39,6 +39,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::LazyLock;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
@@ -104,8 +105,9 @@ pub fn main() -> ExitCode {
 }
 
 /// Like [`main`], for a program whose global allocator keeps freed memory. `return_promptly` is
-/// called if a node starts with `--memory`.
-pub fn main_with_allocator(return_promptly: fn()) -> ExitCode {
+/// called if a node starts with `--memory`. It returns the count of the bytes that this allocator
+/// takes from that of the C library.
+pub fn main_with_allocator(return_promptly: fn() -> &'static AtomicUsize) -> ExitCode {
     allocators::register(return_promptly);
     main()
 }

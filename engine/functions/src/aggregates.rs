@@ -1,6 +1,6 @@
 //! Aggregate functions. Except for `percentile`, their memory does not grow with the rows.
 
-mod percentile;
+pub(crate) mod percentile;
 
 use crate::arithmetic::real;
 use crate::value::{Argument, Output, Result, exactly};

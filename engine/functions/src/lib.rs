@@ -23,3 +23,8 @@ pub use aggregates::{AGGREGATES, Accumulator, Aggregate};
 pub use regexp::{limit_patterns, pattern_bytes};
 pub use scalars::{SCALARS, Scalar};
 pub use value::{Argument, Error, Limits, Output, Result};
+
+/// The memory of running calls that grows with their input, apart from their results.
+pub fn working_bytes() -> usize {
+    aggregates::percentile::value_bytes() + regexp::backtracking::deep_bytes()
+}

@@ -3,7 +3,7 @@
 //! A regular pattern runs in linear time. One with look-arounds, backreferences or atomic groups
 //! needs backtracking. Neither engine can be interrupted, so the work of each call is bounded.
 
-mod backtracking;
+pub(crate) mod backtracking;
 mod cost;
 mod dialect;
 mod program;

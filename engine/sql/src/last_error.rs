@@ -6,6 +6,7 @@ use ringlite_replica::Error;
 use ringlite_vfs::Refusal;
 use rusqlite::{Connection, ffi};
 
+use super::limits::is_heap_held_by_others;
 use super::schemas::schemas;
 
 /// The connection's last error, with SQLite's message unless a better one is known.
@@ -27,6 +28,12 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
             committed since its first read: roll back and run it again, or begin it with BEGIN \
             IMMEDIATE"
             .into(),
+        // Not "busy", which would make clients retry the statement outside its transaction.
+        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM if is_heap_held_by_others(connection) => {
+            "out of memory: other sessions are using this node's memory for SQLite: roll back, \
+             and retry later"
+                .into()
+        }
         ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => {
             "out of memory: the statement exceeds this node's memory limit for SQLite".into()
         }

@@ -47,7 +47,9 @@ pub(super) const HEAP_SOFT_DIVISOR: usize = 4;
 const HEAP_BYTES_MAX: i64 = 1 << 30;
 
 static HAS_DEFAULT_HEAP_LIMIT: AtomicBool = AtomicBool::new(true);
-/// The hard limit that is in effect. Asking SQLite would initialise it.
+/// The part of the `memory` setting that SQLite may take.
+static SETTING_BYTES: AtomicI64 = AtomicI64::new(i64::MAX);
+/// The limit that is in effect. Asking SQLite would initialise it.
 static HEAP_BYTES: AtomicI64 = AtomicI64::new(HEAP_BYTES_MAX);
 
 /// SQLite's memory in this process.
@@ -58,6 +60,24 @@ pub(super) fn heap_bytes() -> usize {
 
 pub(super) fn heap_limit() -> usize {
     HEAP_BYTES.load(Ordering::Relaxed) as usize
+}
+
+/// Whether other connections hold clearly more of the heap than caches would give up.
+pub(super) fn is_heap_held_by_others(connection: &Connection) -> bool {
+    let kinds = [
+        ffi::SQLITE_DBSTATUS_CACHE_USED,
+        ffi::SQLITE_DBSTATUS_SCHEMA_USED,
+        ffi::SQLITE_DBSTATUS_STMT_USED,
+    ];
+    let own_bytes = kinds.map(|kind| {
+        let (mut bytes, mut peak) = (0, 0);
+        // SAFETY: the connection is open, and both pointers are valid.
+        unsafe {
+            ffi::sqlite3_db_status(connection.handle(), kind, &raw mut bytes, &raw mut peak, 0)
+        };
+        bytes as usize
+    });
+    heap_bytes().saturating_sub(own_bytes.iter().sum()) > heap_limit() / 3
 }
 
 /// The largest page cache that one session may request. It is also the memory of its sorts.
@@ -75,12 +95,18 @@ pub(super) fn limit_heap(bytes: usize) {
     allocate_sparingly();
     bound_heap();
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+    // A block that SQLite then rejects is too large even for an empty heap.
+    let hard = match allocations::enforce_limit(bytes as usize) {
+        true => bytes.saturating_mul(2),
+        false => bytes,
+    };
     // SAFETY: as in `bound_heap`, after which neither limit is 0.
     unsafe {
-        ffi::sqlite3_hard_heap_limit64(bytes.min(ffi::sqlite3_hard_heap_limit64(-1)));
+        ffi::sqlite3_hard_heap_limit64(hard.min(ffi::sqlite3_hard_heap_limit64(-1)));
         let soft = bytes / HEAP_SOFT_DIVISOR as i64;
         ffi::sqlite3_soft_heap_limit64(soft.min(ffi::sqlite3_soft_heap_limit64(-1)));
     }
+    SETTING_BYTES.fetch_min(bytes, Ordering::Relaxed);
     HEAP_BYTES.fetch_min(bytes, Ordering::Relaxed);
 }
 
@@ -119,7 +145,11 @@ pub(super) fn bound_heap() {
         if ffi::sqlite3_hard_heap_limit64(-1) == 0 {
             ffi::sqlite3_hard_heap_limit64(heap_bytes);
         }
-        HEAP_BYTES.store(ffi::sqlite3_hard_heap_limit64(-1), Ordering::Relaxed);
+        let hard = ffi::sqlite3_hard_heap_limit64(-1);
+        HEAP_BYTES.store(
+            hard.min(SETTING_BYTES.load(Ordering::Relaxed)),
+            Ordering::Relaxed,
+        );
         // Setting a hard limit also sets an equal soft one.
         let soft = ffi::sqlite3_soft_heap_limit64(-1);
         if soft == 0 || soft == heap_bytes {

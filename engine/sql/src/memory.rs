@@ -4,7 +4,9 @@
 
 mod account;
 mod admission;
+mod passwords;
 mod trimming;
+mod turns;
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,12 +14,15 @@ use std::time::{Duration, Instant};
 
 pub(crate) use account::has_room_for_statement;
 pub use account::{
-    Charge, Consumer, Pressure, fullest_consumer, has_room_for, limit_bytes, set_limit,
+    Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for, limit_bytes,
+    set_limit,
 };
 use admission::Admitted;
 use bytes::Bytes;
+pub use passwords::PasswordMemory;
 use ringlite_replica::{BusyReason, Error};
-pub use trimming::{due_trim, set_trim};
+pub use trimming::{count_for_trim, due_trim, set_trim};
+pub(crate) use turns::Turn;
 
 /// The size of the budget.
 static BUDGET_BYTES: AtomicUsize = AtomicUsize::new(384 << 20);

@@ -300,6 +300,7 @@ fn may_leave(work: &Work) -> bool {
 /// Runs a request. It pauses only if the session's watch has a pauser.
 pub(super) fn run_to_end(mut session: Box<SqlSession>, work: Work) -> Finished {
     let outcome = session.run(work);
+    session.stopper().watch.end_turn();
     let connection_state = session.connection_state();
     Finished {
         session,

@@ -4,6 +4,7 @@ pub(super) mod allocations;
 mod callbacks;
 pub(super) mod cancellation;
 mod companion;
+mod large_values;
 mod notes;
 pub(super) mod offload;
 mod slow_query_log;
@@ -24,6 +25,7 @@ use rusqlite::{InterruptHandle, ffi};
 use states::{Caller, Changes, CommitPhase, State, WriteAccess};
 use thread_bound::LoopLink;
 
+use super::memory::Turn;
 use super::verb::Verb;
 
 /// Suspends a run's coroutine, and returns control to the code that resumed it.
@@ -146,6 +148,9 @@ pub(super) struct Watch {
     missing: Mutex<Option<Missing>>,
     /// The large transaction that it is about to commit.
     waiting: Mutex<Option<Arc<Waiting>>>,
+    /// Its place among the runs that need large values, and whether it has paused for that.
+    turn: Mutex<Option<Turn>>,
+    awaits_turn: AtomicBool,
     notes: Mutex<Notes>,
     /// Why a collation has failed in the current step. An index may then be out of order.
     failed_comparison: Mutex<Option<String>>,
@@ -191,6 +196,8 @@ impl Watch {
             has_attached: AtomicBool::new(false),
             missing: Mutex::default(),
             waiting: Mutex::default(),
+            turn: Mutex::default(),
+            awaits_turn: AtomicBool::new(false),
             notes: Mutex::default(),
             failed_comparison: Mutex::default(),
             has_failed_comparison: AtomicBool::new(false),

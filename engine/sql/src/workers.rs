@@ -120,6 +120,7 @@ impl Jobs {
         let rank = |it: &Paused| {
             (
                 !it.stopper.watch.is_stopped(),
+                it.stopper.watch.awaits_turn(),
                 !it.stopper.watch.writes(),
                 it.run,
             )

@@ -253,6 +253,53 @@ fn large_requests_take_turns() {
     std::thread::scope(|scope| (0..40).for_each(|_| drop(scope.spawn(send))));
 }
 
+/// Each needs three quarters of SQLite's heap.
+#[test]
+fn statements_with_large_values_take_turns() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let compute = || {
+        let mut client = connect(&nodes.addresses());
+        for _ in 0..3 {
+            let length = client.query("SELECT length(hex(randomblob(4000000)))", &[]);
+            assert_eq!(length.unwrap().rows, [[Value::Integer(8_000_000)]]);
+        }
+    };
+    std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(compute))));
+}
+
+#[test]
+fn a_statement_is_told_to_retry_while_another_session_holds_the_heap() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let (mut holder, mut other) = (connect(&nodes.addresses()), connect(&nodes.addresses()));
+    let large = "SELECT length(randomblob(10000000))";
+    let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000000) \
+                SELECT i, length((SELECT randomblob(9000000))) FROM n";
+    let meanwhile = |_| {
+        let error = other.query(large, &[]).unwrap_err().to_string();
+        assert!(error.contains("retry later"), "{error}");
+        ControlFlow::Break(())
+    };
+    holder.query_each(rows, &[], meanwhile).unwrap();
+    other.query(large, &[]).unwrap();
+}
+
+#[test]
+fn the_status_warns_of_a_function_that_exceeds_the_setting() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let mut client = connect(&nodes.addresses());
+    let sql = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1500001) \
+               SELECT percentile(i, 50) FROM n";
+    assert_eq!(
+        client.query(sql, &[]).unwrap().rows,
+        [[Value::Real(750_001.0)]]
+    );
+    let warnings = client.node_status().unwrap().warnings.join("; ");
+    assert!(warnings.contains("memory for functions"), "{warnings}");
+}
+
 #[test]
 fn the_status_warns_before_connections_are_rejected() {
     process::allow_descriptors();

@@ -6,7 +6,14 @@ use super::Accumulator;
 use crate::value::{Argument, Error, Output, Result, exactly};
 
 /// SQLite's heap limit does not cover these values, so all groups of the process share this limit.
-static VALUES_LEFT: AtomicUsize = AtomicUsize::new(10_000_000);
+const VALUES_MAX: usize = 10_000_000;
+
+static VALUES_LEFT: AtomicUsize = AtomicUsize::new(VALUES_MAX);
+
+/// The memory of the values of all groups.
+pub(crate) fn value_bytes() -> usize {
+    (VALUES_MAX - VALUES_LEFT.load(Ordering::Relaxed)) * size_of::<f64>()
+}
 
 struct Percentile {
     values: Vec<f64>,

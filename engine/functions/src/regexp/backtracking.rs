@@ -1,5 +1,6 @@
 //! A backtracking matcher that counts all of its work, and stops at a limit.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fancy_regex::Assertion;
@@ -13,6 +14,12 @@ const DEEP_FRAMES: usize = 1 << 14;
 const BYTES_PER_STEP: usize = 16;
 
 static DEEP_MATCH: Mutex<()> = Mutex::new(());
+static DEEP_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The memory of the one deep match, if memory is short.
+pub(crate) fn deep_bytes() -> usize {
+    DEEP_BYTES.load(Ordering::Relaxed)
+}
 
 /// The match needs too many steps or too much memory.
 #[derive(Debug, PartialEq)]
@@ -61,7 +68,11 @@ pub(super) fn is_match(program: &Program, text: &str, steps_max: usize) -> Resul
         slots: vec![None; program.slots],
         scanned: [None; SCANS_MAX],
     };
-    Ok(matcher.run((0, 0))?.is_some())
+    let end = matcher.run((0, 0));
+    if matcher.turn.is_some() {
+        DEEP_BYTES.store(0, Ordering::Relaxed);
+    }
+    Ok(end?.is_some())
 }
 
 impl Matcher<'_> {
@@ -74,8 +85,11 @@ impl Matcher<'_> {
         if self.frames.len() == FRAMES_MAX {
             return Err(TooExpensive);
         }
-        if self.frames.len() == DEEP_FRAMES && self.turn.is_none() && super::is_memory_short() {
-            self.turn = Some(DEEP_MATCH.lock().unwrap_or_else(PoisonError::into_inner));
+        let count = self.frames.len();
+        if count >= DEEP_FRAMES && count.is_power_of_two() && super::is_memory_short() {
+            let lock = || DEEP_MATCH.lock().unwrap_or_else(PoisonError::into_inner);
+            self.turn.get_or_insert_with(lock);
+            DEEP_BYTES.fetch_max(2 * count * size_of::<Frame>(), Ordering::Relaxed);
         }
         self.frames.push(frame);
         Ok(())

@@ -1,4 +1,5 @@
-//! Warns while memory is so short that requests or connections may soon be rejected.
+//! Warns while memory is so short that requests or connections may soon be rejected, or while
+//! the node may exceed its setting.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -20,7 +21,8 @@ impl MemoryWarning {
     /// Called with each tick of the first shard.
     pub(super) fn update(&self, node: u64, shards: &Shards) {
         let before = self.0.get().filter(|(_, seen)| seen.elapsed() < DURATION);
-        let (fullest, percent) = memory::fullest_consumer();
+        let (fullest, percent) =
+            memory::excessive_consumer().map_or_else(memory::fullest_consumer, |it| (it, 100));
         let cause = before.map_or(fullest, |(consumer, _)| consumer);
         let now = match percent >= PERCENT_MIN && fullest == cause {
             true => Some((cause, Instant::now())),
@@ -34,10 +36,14 @@ impl MemoryWarning {
 }
 
 fn describe(node: u64, consumer: Consumer) -> String {
+    const EXCEEDS: &str = "it may exceed its setting";
     let (problem, remedy) = match consumer {
         Consumer::Sqlite => ("statements may fail", "run fewer large statements at once"),
         Consumer::Requests => ("large requests wait or fail", "send smaller requests"),
         Consumer::PreparedStatements => ("it may soon reject further ones", "finalize some"),
+        Consumer::Functions | Consumer::Patterns => (EXCEEDS, "use fewer rows or simpler patterns"),
+        Consumer::Webhook => (EXCEEDS, "store smaller rows"),
+        Consumer::Passwords => (EXCEEDS, "set the password anew"),
         _ => ("it may soon reject connections", "close some"),
     };
     let setting = memory::limit_bytes().map_or("", |_| ", or raise --memory");

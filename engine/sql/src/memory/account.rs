@@ -44,6 +44,8 @@ pub enum Consumer {
     TemporaryFiles,
     /// Compiled regular expressions.
     Patterns,
+    /// What running SQL functions hold outside SQLite.
+    Functions,
     /// Running password checks.
     Passwords,
     /// The row that the webhook is processing.
@@ -52,7 +54,7 @@ pub enum Consumer {
 
 impl Consumer {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Sqlite,
         Self::Requests,
         Self::Connections,
@@ -62,6 +64,7 @@ impl Consumer {
         Self::WalIndexes,
         Self::TemporaryFiles,
         Self::Patterns,
+        Self::Functions,
         Self::Passwords,
         Self::Webhook,
     ];
@@ -78,6 +81,7 @@ impl Consumer {
             Self::WalIndexes => "wal_indexes",
             Self::TemporaryFiles => "temporary_files",
             Self::Patterns => "patterns",
+            Self::Functions => "functions",
             Self::Passwords => "passwords",
             Self::Webhook => "webhook",
         }
@@ -90,6 +94,7 @@ impl Consumer {
             Self::WalIndexes => ringlite_vfs::wal_index_bytes(),
             Self::TemporaryFiles => ringlite_vfs::temporary_bytes(),
             Self::Patterns => ringlite_functions::pattern_bytes(),
+            Self::Functions => ringlite_functions::working_bytes(),
             _ => self.charged().load(Ordering::Relaxed),
         }
     }
@@ -153,6 +158,21 @@ pub fn fullest_consumer() -> (Consumer, usize) {
     percent
         .into_iter()
         .fold(percent[0], |a, b| if b.1 > a.1 { b } else { a })
+}
+
+/// A consumer that cannot be denied, and now takes so much that the node may exceed the setting.
+pub fn excessive_consumer() -> Option<Consumer> {
+    let limit = limit_bytes()?;
+    let divisors = [
+        (Consumer::Functions, 6),
+        (Consumer::Patterns, 6),
+        (Consumer::Webhook, 6),
+        (Consumer::Passwords, CONSUMERS),
+    ];
+    let mut excessive = divisors
+        .into_iter()
+        .filter(|(it, divisor)| it.bytes() > limit / divisor);
+    excessive.next().map(|(consumer, _)| consumer)
 }
 
 /// The memory that no pressure can take back.

@@ -87,7 +87,7 @@ impl Admitted {
         }
     }
 
-    fn enqueue(bytes: usize) -> Self {
+    pub(super) fn enqueue(bytes: usize) -> Self {
         let mut queue = queue();
         let number = queue.next_number;
         queue.next_number += 1;
@@ -96,7 +96,8 @@ impl Admitted {
         Self { number, bytes }
     }
 
-    fn enter(&self, is_overdue: bool) -> bool {
+    /// Announces the request if it is its turn, or if it is overdue.
+    pub(super) fn enter(&self, is_overdue: bool) -> bool {
         let mut queue = queue();
         let enters = is_overdue || queue.is_turn_of(self);
         if enters {

@@ -5,6 +5,9 @@
 //! compiles. So a large allocation moves a run off the event loop before the value exists, and a
 //! series of small ones checks the clock.
 //!
+//! With a memory setting the hooks also enforce the heap limit. SQLite would fail an allocation
+//! before it calls them, although the run could wait for others to free their memory.
+//!
 //! The hooks wrap SQLite's existing allocator. They depend on SQLite's internals, and are installed
 //! only for the versions in [`AUDITED_SOURCES`]. They also can be installed only before SQLite is
 //! initialised: a Rust application that uses the same SQLite before it starts a node runs without
@@ -13,7 +16,7 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
 use std::mem::MaybeUninit;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
 use std::sync::{Once, OnceLock};
 
 use rusqlite::ffi;
@@ -67,6 +70,11 @@ static INNER: OnceLock<Allocator> = OnceLock::new();
 /// Whether SQLite holds its allocator's mutex while it calls a hook. It does if it counts memory.
 static IS_CALLED_LOCKED: AtomicBool = AtomicBool::new(false);
 
+/// The size of all blocks. SQLite's own count cannot be read within a hook.
+static USED_BYTES: AtomicIsize = AtomicIsize::new(0);
+/// The limit that the hooks enforce.
+static LIMIT_BYTES: AtomicIsize = AtomicIsize::new(isize::MAX);
+
 thread_local! {
     /// Whether runs pause at allocations on this thread. The simulator's must not: the number of
     /// allocations depends on other threads.
@@ -98,6 +106,12 @@ pub(in super::super) fn install() {
         };
         IS_CALLED_LOCKED.store(counts_memory, Ordering::Relaxed);
     });
+}
+
+/// Makes the hooks fail allocations beyond this total. Returns false if there are no hooks.
+pub(in super::super) fn enforce_limit(bytes: usize) -> bool {
+    LIMIT_BYTES.fetch_min(bytes.try_into().unwrap_or(isize::MAX), Ordering::Relaxed);
+    IS_CALLED_LOCKED.load(Ordering::Relaxed)
 }
 
 /// Whether SQLite is the bundled library, in an audited version. A system library may have patches
@@ -194,11 +208,18 @@ fn before_allocating(bytes: c_int, growth: c_int) -> bool {
     if watch.is_trial.load(Ordering::Relaxed) {
         return !watch.must_stop();
     }
-    if !watch.should_pause_before(bytes) || !holds_no_other_mutex() {
+    let (pauses, growth) = (watch.should_pause_before(bytes), growth.max(0));
+    let may_wait = watch.may_need_turn(growth as usize);
+    if !(pauses || may_wait) || !holds_no_other_mutex() {
         return true;
     }
     unlocked(|| {
-        watch.pause();
+        if pauses {
+            watch.pause();
+        }
+        if may_wait {
+            watch.await_turn(growth as usize);
+        }
         // SQLite checked its limit before the pause, and other runs have allocated since.
         // SAFETY: both calls are allowed at any time; -1 only reads the limit.
         let (limit, used) = unsafe {
@@ -245,24 +266,43 @@ fn unlocked<T>(body: impl FnOnce() -> T) -> T {
     }
 }
 
-unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
-    match INNER.get() {
-        // SAFETY: the argument is SQLite's.
-        Some(inner) if before_allocating(bytes, bytes) => unsafe { (inner.allocate)(bytes) },
-        _ => std::ptr::null_mut(),
+/// Lets the current run pause, and then has `allocate` replace a block of `old_bytes` if it fits.
+fn counted(
+    inner: &Allocator,
+    (old_bytes, bytes): (c_int, c_int),
+    allocate: impl FnOnce() -> *mut c_void,
+) -> *mut c_void {
+    let growth = bytes - old_bytes;
+    let free_bytes = || LIMIT_BYTES.load(Ordering::Relaxed) - used_bytes();
+    if !before_allocating(bytes, growth) || growth as isize > free_bytes().max(0) {
+        return std::ptr::null_mut();
     }
+    let block = allocate();
+    if !block.is_null() {
+        // SAFETY: the block is one of the inner allocator.
+        let growth = unsafe { (inner.size)(block) } - old_bytes;
+        USED_BYTES.fetch_add(growth as isize, Ordering::Relaxed);
+    }
+    block
+}
+
+fn used_bytes() -> isize {
+    USED_BYTES.load(Ordering::Relaxed).max(0)
+}
+
+unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
+    INNER.get().map_or(std::ptr::null_mut(), |inner| {
+        // SAFETY: the argument is SQLite's.
+        counted(inner, (0, bytes), || unsafe { (inner.allocate)(bytes) })
+    })
 }
 
 unsafe extern "C" fn reallocate(block: *mut c_void, bytes: c_int) -> *mut c_void {
     // SAFETY: the arguments are SQLite's, and the block is one of the inner allocator.
-    unsafe {
-        match INNER.get() {
-            Some(inner) if before_allocating(bytes, bytes - (inner.size)(block)) => {
-                (inner.reallocate)(block, bytes)
-            }
-            _ => std::ptr::null_mut(),
-        }
-    }
+    INNER.get().map_or(std::ptr::null_mut(), |inner| unsafe {
+        let sizes = ((inner.size)(block), bytes);
+        counted(inner, sizes, || (inner.reallocate)(block, bytes))
+    })
 }
 
 unsafe extern "C" fn free(block: *mut c_void) {
@@ -271,7 +311,9 @@ unsafe extern "C" fn free(block: *mut c_void) {
     };
     // SAFETY: the block is one of the inner allocator, and SQLite frees it once.
     unsafe {
-        match usize::try_from((inner.size)(block)) {
+        let bytes = (inner.size)(block);
+        USED_BYTES.fetch_sub(bytes as isize, Ordering::Relaxed);
+        match usize::try_from(bytes) {
             // Unmapping tens of megabytes takes milliseconds.
             Ok(LARGE_BYTES..) => unlocked(|| (inner.free)(block)),
             _ => (inner.free)(block),

@@ -1,11 +1,8 @@
 //! Verifies passwords against their Argon2 hashes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
-
 use argon2::password_hash::{PasswordVerifier as _, phc::PasswordHash};
 use argon2::{Argon2, Params};
-use ringlite_sql::memory::{self, Charge, Consumer};
+use ringlite_sql::memory::PasswordMemory;
 use ringlite_sql::users::as_typed;
 
 /// Limits on Argon2's parameters. They bound the cost of a check, whichever hash is stored in the
@@ -13,8 +10,6 @@ use ringlite_sql::users::as_typed;
 const MEMORY_KIB_MAX: u32 = 64 << 10;
 const ROUNDS_MAX: u32 = 8;
 const LANES_MAX: u32 = 4;
-/// How long a check waits for memory.
-const ROOM_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The possible interpretations of a password. One from a file can have extra bytes, and earlier
 /// versions stored those as part of the password.
@@ -34,24 +29,9 @@ pub(super) fn verify(hash: &str, password: &str) -> bool {
             && params.p_cost() <= LANES_MAX
     });
     params.is_some_and(|params| {
-        let _memory = reserve(params.m_cost() as usize * 1024);
+        let _memory = PasswordMemory::reserve(params.m_cost() as usize * 1024);
         (Argon2::default().verify_password(password.as_bytes(), &hash)).is_ok()
     })
-}
-
-/// With a memory setting, checks run one at a time. Each first lets idle sessions and large
-/// requests make room for a while, and then runs in any case.
-fn reserve(bytes: usize) -> (Charge, Option<MutexGuard<'static, ()>>) {
-    static TURN: Mutex<()> = Mutex::new(());
-    let turn = memory::limit_bytes().map(|_| TURN.lock().unwrap_or_else(PoisonError::into_inner));
-    let (charge, began) = (Charge::new(Consumer::Passwords, bytes), Instant::now());
-    let passing_bytes = || Consumer::Sqlite.bytes() + Consumer::Requests.bytes();
-    while !memory::has_room_for(0) && passing_bytes() > bytes / 8 && began.elapsed() < ROOM_WAIT_MAX
-    {
-        std::thread::sleep(ROOM_WAIT_MAX / 20);
-    }
-    memory::due_trim().inspect(|trim| trim());
-    (charge, turn)
 }
 
 #[cfg(test)]

@@ -1,0 +1,54 @@
+//! With a memory setting, a run waits for its [turn](Turn) before it allocates a large value.
+
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::Watch;
+use super::offload::LARGE_BYTES;
+use crate::limits::{heap_bytes, heap_limit};
+use crate::memory::{Turn, limit_bytes};
+
+/// A value below the heap limit divided by this needs no turn while half of the heap is free.
+const TURN_DIVISOR: usize = 16;
+/// A waiting run keeps its worker this long, so that a worker without other runs does not spin.
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
+
+impl Watch {
+    /// Whether an allocation that makes SQLite's heap grow by this much may have to wait.
+    pub(super) fn may_need_turn(&self, growth: usize) -> bool {
+        growth >= LARGE_BYTES && limit_bytes().is_some() && self.is_heavy() && self.may_pause()
+    }
+
+    /// Pauses until the run has its turn, or must stop. It keeps the turn until it ends. The caller
+    /// must hold none of SQLite's mutexes.
+    pub(super) fn await_turn(&self, growth: usize) {
+        if growth < heap_limit() / TURN_DIVISOR && heap_bytes() + growth <= heap_limit() / 2 {
+            return;
+        }
+        let has_come = || self.turn().get_or_insert_with(Turn::enqueue).has_come();
+        while self.is_off_loop() && !has_come() && !self.is_stopped() {
+            self.awaits_turn.store(true, Ordering::Relaxed);
+            std::thread::sleep(POLL_INTERVAL);
+            self.pause();
+            self.check_deadline(self.now());
+        }
+        self.awaits_turn.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the run is paused until its turn comes.
+    pub(crate) fn awaits_turn(&self) -> bool {
+        self.awaits_turn.load(Ordering::Relaxed) && !self.turn().as_ref().is_none_or(Turn::has_come)
+    }
+
+    /// The run has ended.
+    pub(crate) fn end_turn(&self) {
+        if self.is_heavy() {
+            self.turn().take();
+        }
+    }
+
+    fn turn(&self) -> MutexGuard<'_, Option<Turn>> {
+        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

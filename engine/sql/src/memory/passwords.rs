@@ -7,6 +7,8 @@ use super::{Admitted, Charge, Consumer, Turn, has_room_for, large_budget_bytes, 
 
 /// How long a check waits for large requests. Those of a slow client may never end.
 const REQUESTS_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long it then waits for statements with large values.
+const STATEMENTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long it then waits for idle sessions to give up their memory.
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -47,7 +49,7 @@ impl PasswordMemory {
             admitted.enter(true);
         }
         let turn = Turn::enqueue();
-        wait_until(Duration::MAX, || turn.has_come());
+        wait_until(STATEMENTS_WAIT_MAX, || turn.has_come());
         (admitted, turn)
     }
 }

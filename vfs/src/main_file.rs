@@ -377,6 +377,12 @@ impl MainFile {
             .write(block, &[(number, crc32fast::hash(page))], self.page_count())
     }
 
+    /// Makes all pages count as corrupt, also after a restart.
+    pub(crate) fn discard_checksums(&self) -> Result<(), VfsError> {
+        let _replacing = lock(&self.replacing);
+        self.sums.discard()
+    }
+
     pub(crate) fn is_deleted(&self) -> bool {
         (self.file.if_open()).is_some_and(|file| file.metadata().is_ok_and(|it| it.nlink() == 0))
     }

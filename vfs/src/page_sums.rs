@@ -175,6 +175,14 @@ impl PageSums {
         self.set_summary(index, None);
     }
 
+    /// Durably loses all blocks. The caller must exclude other writers.
+    pub(crate) fn discard(&self) -> Result<(), VfsError> {
+        lock(&self.summaries).fill(None);
+        lock(&self.rewritten).clear();
+        self.file.write("resize", |file| file.set_len(0))?;
+        self.file.sync()
+    }
+
     /// The CRC-32 that a page must have, if it is known. `block` is unchanged or lost.
     pub(crate) fn trusted(&self, block: &SumBlock, number: PageNumber) -> Option<u32> {
         match self.summary(block_of(number)) {

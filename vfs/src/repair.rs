@@ -156,11 +156,15 @@ impl Database {
     }
 
     /// Creates an empty file in the place of one that [is gone](Database::is_file_gone), and
-    /// reports corruption. It is then as if the file had been overwritten: the checksums in memory
-    /// reject each page until it is repaired.
+    /// reports corruption. It is then as if the file had been overwritten: each page is rejected
+    /// until it is repaired. If both files are gone, replace that of the checksums first.
     ///
     /// Fails if another file has its name, or with an IO error.
     pub fn replace_gone_file(&self, suffix: &str) -> Result<(), VfsError> {
+        if suffix.is_empty() {
+            // With them, an incomplete file would have the right digest after a restart.
+            self.inner.file.discard_checksums()?;
+        }
         self.file_with(suffix).start_anew()?;
         let (inner, first) = (&*self.inner, PageNumber(1));
         inner.record_corruption(first, &inner.file.corruption(first));

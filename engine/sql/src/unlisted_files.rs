@@ -40,11 +40,10 @@ impl Sql {
         let Some(database) = self.databases.get(&id) else {
             return Ok(());
         };
-        for suffix in DATABASE_FILE_SUFFIXES {
+        for suffix in DATABASE_FILE_SUFFIXES.into_iter().rev() {
             if !database.is_file_gone(suffix) {
                 continue;
             }
-            self.restore_directories()?;
             if suffix.is_empty() {
                 self.set_aside(database.name())?;
             }

@@ -122,23 +122,59 @@ fn a_voter_fetches_a_missing_older_or_foreign_file() {
     }
 }
 
+/// Creates databases until no node has the files of `app` and `other` open.
+fn close_files(nodes: &Nodes) {
+    let mut tenants = (0..).map(|number| format!("tenant-{number}"));
+    let has_open_file = |number| {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", nodes.process_of(number))).unwrap();
+        let mut paths = files.flatten().flat_map(|it| it.path().read_link());
+        paths.any(|it| {
+            it.file_stem()
+                .is_some_and(|name| name == "app" || name == "other")
+        })
+    };
+    wait_until("closed files", || {
+        for name in tenants.by_ref().take(20) {
+            session(nodes, &name)
+                .execute("CREATE TABLE t (a)", &[])
+                .unwrap();
+        }
+        (!(0..3).any(has_open_file))
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+}
+
+#[test]
+fn a_closed_file_that_all_members_lose_can_be_moved_back() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = cluster(directory.path(), [3, 0, 0], &[]);
+    close_files(&nodes);
+    let places = |number| {
+        (
+            path_of(&nodes, number, "app"),
+            directory.path().join(format!("{number}")),
+        )
+    };
+    for (path, aside) in [0, 1, 2].map(places) {
+        std::fs::rename(path, aside).unwrap();
+    }
+    // Its repair shows that the node has considered the other file too.
+    std::fs::remove_file(path_of(&nodes, 2, "other")).unwrap();
+    wait_for_log(&nodes, 2, "repaired database other", 1);
+    for (path, aside) in [0, 1, 2].map(places) {
+        assert!(!path.exists());
+        std::fs::rename(aside, path).unwrap();
+    }
+    assert_rows(&nodes, 100);
+}
+
 #[test]
 fn closed_files_that_are_deleted_or_replaced_are_repaired_without_a_restart() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
     let (app, other) = (path_of(&nodes, 2, "app"), path_of(&nodes, 2, "other"));
-    let mut tenants = (0..).map(|number| format!("tenant-{number}"));
-    wait_until("closed files", || {
-        for name in tenants.by_ref().take(20) {
-            session(&nodes, &name)
-                .execute("CREATE TABLE t (a)", &[])
-                .unwrap();
-        }
-        let open = std::fs::read_dir(format!("/proc/{}/fd", nodes.process_of(2))).unwrap();
-        let mut open = open.flatten().flat_map(|it| it.path().read_link());
-        let is_open = open.any(|it| [&app, &other].contains(&&it.with_extension("")));
-        (!is_open).then_some(()).ok_or_else(String::new)
-    });
+    close_files(&nodes);
     std::fs::write(directory.path().join("foreign"), [7; 9000]).unwrap();
     std::fs::rename(directory.path().join("foreign"), other).unwrap();
     std::fs::remove_file(app.with_extension("sum")).unwrap();

@@ -160,7 +160,8 @@ async fn read_checksums(
     })
 }
 
-/// A database with its state at the applied index, unless its checksums differ from the log.
+/// A database with its state at the applied index, unless its file is gone or its checksums differ
+/// from the log.
 async fn state_to_supply(
     id: DatabaseId,
     replica: &ReplicaHandle,
@@ -169,7 +170,7 @@ async fn state_to_supply(
     let refused = || aborted("this node has no right copy either".into());
     let database = sql.borrow().database(id).cloned().map_err(|_| refused())?;
     let source = replica.with(|it| it.repair_source(id));
-    let source = source.ok_or_else(refused)?;
+    let source = (source.filter(|_| !database.is_file_gone(""))).ok_or_else(refused)?;
     if let Some(required) = source.required_digest {
         let file = database.clone();
         let digest = executor::unblock(move || file.content_digest(&source.at)).await;

@@ -195,6 +195,10 @@ impl Repairs {
             none_missing(missing)?;
             repaired += written;
         }
+        // The check may have rebuilt checksums, and either file may be new.
+        let sync = self.sql.borrow().file_syncer(&[id]);
+        let synced = executor::unblock_write(sync).await;
+        synced.map_err(|error| self.write_failed(&error))?;
         let database = self.sql.borrow().database(id).cloned()?;
         database.forget_damage();
         Ok((database.name().to_owned(), repaired))
@@ -251,9 +255,10 @@ impl Repairs {
     }
 
     /// As in a checkpoint, the state of the file is unknown after a failed write, unless only space
-    /// was lacking.
+    /// was lacking or the file could not be opened.
     fn write_failed(&self, error: &VfsError) -> Error {
-        if !matches!(error, VfsError::Io { .. }) || error.is_disk_full() {
+        let was_tried = matches!(error, VfsError::Io { operation, .. } if *operation != "open");
+        if !was_tried || error.is_disk_full() {
             return failed(&error.to_string());
         }
         self.halt.database_failed(error);

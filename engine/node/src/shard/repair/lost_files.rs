@@ -4,7 +4,7 @@
 //! still save it. If it was closed, the node fetches its pages from another member.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::DatabaseId;
@@ -52,12 +52,14 @@ impl Repairs {
             let earlier = std::mem::replace(&mut suspects, self.find_lost_files().await);
             let confirmed = suspects
                 .iter()
-                .filter(|file| earlier.binary_search(file).is_ok());
-            let confirmed = self.start_repairs(confirmed).await;
-            if confirmed != lost {
-                lost = confirmed;
+                .filter(|it| earlier.binary_search(it).is_ok());
+            let confirmed = Vec::from_iter(confirmed);
+            let names = Vec::from_iter(confirmed.iter().map(|file| file.name.clone()));
+            if names != lost {
+                lost = names;
                 self.report_lost_files(&lost);
             }
+            self.start_repairs(confirmed).await;
         }
     }
 
@@ -84,32 +86,31 @@ impl Repairs {
         .await
     }
 
-    /// Returns the names of the databases that remain without a repair.
-    async fn start_repairs(&self, files: impl Iterator<Item = &Lost>) -> Vec<String> {
-        let (mut names, mut attempts) = (Vec::new(), 0..REPAIRS_MAX);
-        for file in files {
-            if !(file.is_gone && attempts.next().is_some() && self.start_repair(file).await) {
-                names.push(file.name.clone());
+    /// The order is random, so that files which no member can supply do not hold up the others.
+    async fn start_repairs(&self, mut files: Vec<&Lost>) {
+        fastrand::shuffle(&mut files);
+        let began = Instant::now();
+        for file in files.iter().filter(|it| it.is_gone).take(REPAIRS_MAX) {
+            if began.elapsed() < INTERVAL {
+                self.start_repair(file).await;
             }
         }
-        names
     }
 
     /// The name stays free for the right file unless another member has the database. Without a
     /// digest, a restart during the repair could not tell that the new file is incomplete.
-    async fn start_repair(&self, file: &Lost) -> bool {
+    async fn start_repair(&self, file: &Lost) {
         if self.replica.with(|it| it.logged_digest(file.id)).is_none()
             || self.right_checksums(file.id, u32::MAX).await.is_err()
             || self.halt.is_raised()
         {
-            return false;
+            return;
         }
         let (name, replaced) = (&file.name, self.sql.borrow().replace_gone_files(file.id));
-        match &replaced {
+        match replaced {
             Ok(()) => warn!("a file of database {name} is gone, and is fetched from other nodes"),
             Err(error) => debug!("cannot replace a file of database {name} yet: {error}"),
         }
-        replaced.is_ok()
     }
 
     /// Only the log names the databases, since every user can read the warnings.
@@ -121,8 +122,8 @@ impl Repairs {
                 "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
                  and loses it when it stops. Move it back, or save every database that its log \
                  names with `ringlite backup` now, which fails for an idle one whose file was \
-                 closed. If another member has the files, restart this node, or replace it if \
-                 the format level is below 10. \
+                 closed. If another member has the files, this node fetches the closed ones. \
+                 For the others restart it, or replace it if the format level is below 10. \
                  Otherwise load the backups with `ringlite restore --replace`, or into a new node \
                  if the whole directory is gone"
             )

@@ -2,9 +2,9 @@
 //!
 //! Which bytes are correct? The file has each page as of the last checkpoint, and a byte that no
 //! later frame overwrites is the same in every later state. Another replica's state at some entry
-//! therefore has the correct value, provided that the entry is not older than the check, that it
-//! has been applied here by the time of the repair, and that still no frame overwrites the byte.
-//! Checkpoints stop at a pin, so they do not pass that entry.
+//! therefore has the correct value, provided that this state is not older than that of the check,
+//! that the entry has been applied here by the time of the repair, and that still no frame
+//! overwrites the byte. Checkpoints stop at a pin, so they do not pass that state.
 //!
 //! A repair writes only those bytes: all of a page without frames, none if a frame has a whole
 //! image, and otherwise those that no patch covers. The file thus gets nothing of later entries.

@@ -40,6 +40,8 @@ impl Sql {
         let Some(database) = self.databases.get(&id) else {
             return Ok(());
         };
+        // The files of a directory that was moved must stay intact.
+        (self.directory.metadata()).map_err(io_error("examine", &self.directory))?;
         for suffix in DATABASE_FILE_SUFFIXES.into_iter().rev() {
             if !database.is_file_gone(suffix) {
                 continue;

@@ -122,8 +122,8 @@ fn a_voter_fetches_a_missing_older_or_foreign_file() {
     }
 }
 
-/// Creates databases until no node has the files of `app` and `other` open.
-fn close_files(nodes: &Nodes) {
+/// Creates databases until none of the first `count` nodes has the files of `app` and `other` open.
+fn close_files(nodes: &Nodes, count: usize) {
     let mut tenants = (0..).map(|number| format!("tenant-{number}"));
     let has_open_file = |number| {
         let files = std::fs::read_dir(format!("/proc/{}/fd", nodes.process_of(number))).unwrap();
@@ -139,17 +139,40 @@ fn close_files(nodes: &Nodes) {
                 .execute("CREATE TABLE t (a)", &[])
                 .unwrap();
         }
-        (!(0..3).any(has_open_file))
+        (!(0..count).any(has_open_file))
             .then_some(())
             .ok_or_else(String::new)
     });
 }
 
 #[test]
+fn a_member_that_lags_supplies_the_pages_of_an_idle_database() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--log-window", "1MiB"]);
+    lead(&nodes, 0);
+    nodes.stop(2);
+    let mut client = session(&nodes, "tenant-0");
+    client
+        .execute("CREATE TABLE large AS SELECT 0 AS a", &[])
+        .unwrap();
+    for _ in 0..60 {
+        client
+            .execute("UPDATE large SET a = randomblob(500000)", &[])
+            .unwrap();
+    }
+    close_files(&nodes, 1);
+    nodes.stop(1);
+    std::fs::remove_file(path_of(&nodes, 0, "app")).unwrap();
+    nodes.restart(2);
+    wait_for_log(&nodes, 0, "repaired database app", 1);
+    assert_rows(&nodes, 100);
+}
+
+#[test]
 fn a_closed_file_that_all_members_lose_can_be_moved_back() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = cluster(directory.path(), [3, 0, 0], &[]);
-    close_files(&nodes);
+    close_files(&nodes, 3);
     let places = |number| {
         (
             path_of(&nodes, number, "app"),
@@ -174,7 +197,7 @@ fn closed_files_that_are_deleted_or_replaced_are_repaired_without_a_restart() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = cluster(directory.path(), [3, 0, 0], &[]);
     let (app, other) = (path_of(&nodes, 2, "app"), path_of(&nodes, 2, "other"));
-    close_files(&nodes);
+    close_files(&nodes, 3);
     std::fs::write(directory.path().join("foreign"), [7; 9000]).unwrap();
     std::fs::rename(directory.path().join("foreign"), other).unwrap();
     std::fs::remove_file(app.with_extension("sum")).unwrap();

@@ -219,7 +219,7 @@ impl Repairs {
             }
             let request = PageRequest {
                 database: id,
-                index_min: self.replica.with(|replica| replica.serves_at().0),
+                index_min: self.replica.with(|replica| replica.source_index_min(id)),
                 numbers: missing.clone(),
             };
             let fetched = match fetch_pages(&self.peers, &other, request).await {

@@ -56,43 +56,51 @@ pub struct WrongFile {
 /// A database's digest according to the log, from each index on at which it changes. It is `None`
 /// for older data, until the voters have [agreed](super::survey) on one. The list is never empty.
 #[derive(Debug)]
-pub(super) struct LoggedDigests(VecDeque<(LogIndex, Option<ContentDigest>)>);
+pub(super) struct LoggedDigests {
+    list: VecDeque<(LogIndex, Option<ContentDigest>)>,
+    /// No later entry has changed the database, not even in a way that keeps its digest.
+    last_noted: LogIndex,
+}
 
 impl LoggedDigests {
     pub(super) fn new(index: LogIndex, digest: Option<ContentDigest>) -> Self {
-        Self([(index, digest)].into())
+        Self {
+            list: [(index, digest)].into(),
+            last_noted: index,
+        }
     }
 
     /// The digest as of an entry.
     pub(super) fn at(&self, index: LogIndex) -> Option<ContentDigest> {
-        self.0[self.place_of(index)].1
+        self.list[self.place_of(index)].1
     }
 
     /// The digest after the last entry that was applied or proposed.
     pub(super) fn newest(&self) -> Option<ContentDigest> {
-        self.0.back()?.1
+        self.list.back()?.1
     }
 
     /// Records the digest after an entry. Returns false if the manifest covers that entry.
     pub(super) fn note(&mut self, index: LogIndex, digest: Option<ContentDigest>) -> bool {
-        let is_new = self.0.back().is_none_or(|(last, _)| *last < index);
+        self.last_noted = self.last_noted.max(index);
+        let is_new = self.list.back().is_none_or(|(last, _)| *last < index);
         if is_new && digest != self.newest() {
-            self.0.push_back((index, digest));
+            self.list.push_back((index, digest));
         }
         is_new
     }
 
     /// Forgets what this node has proposed after the entry `index`.
     pub(super) fn forget_after(&mut self, index: LogIndex) {
-        self.0.truncate(self.place_of(index) + 1);
+        self.list.truncate(self.place_of(index) + 1);
     }
 
     pub(super) fn forget_before(&mut self, index: LogIndex) {
-        self.0.drain(..self.place_of(index));
+        self.list.drain(..self.place_of(index));
     }
 
     fn place_of(&self, index: LogIndex) -> usize {
-        let after = self.0.partition_point(|(from, _)| *from <= index);
+        let after = self.list.partition_point(|(from, _)| *from <= index);
         after.saturating_sub(1)
     }
 }
@@ -163,6 +171,14 @@ impl Catalogue {
     /// The digest of a database after all entries that this leader has proposed.
     pub(crate) fn logged_digest(&self, id: DatabaseId) -> Option<ContentDigest> {
         self.get(id)?.digests.newest()
+    }
+
+    /// An entry up to `index` after which a database is known to be the same as after `index`.
+    pub(crate) fn unchanged_since(&self, id: DatabaseId, index: LogIndex) -> LogIndex {
+        let state = self
+            .get(id)
+            .filter(|state| state.digest_at(index).is_some());
+        state.map_or(index, |state| state.digests.last_noted.min(index))
     }
 
     pub(crate) fn schedule_check(&mut self, id: DatabaseId) {

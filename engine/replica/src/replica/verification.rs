@@ -52,6 +52,12 @@ impl Replica {
         agreeing.chain(self.context.raft.leader()).collect()
     }
 
+    /// The entry that another member must have applied in order to supply pages of a database. One
+    /// that lags still has those of an idle database.
+    pub fn source_index_min(&self, id: DatabaseId) -> LogIndex {
+        (self.databases.catalogue).unchanged_since(id, self.serves_at().0)
+    }
+
     /// What this node can supply for the repair of another node's file.
     pub fn repair_source(&self, id: DatabaseId) -> Option<RepairSource> {
         let (at, required_digest) = match self.database_of(id) {

@@ -101,7 +101,7 @@ impl Repairs {
     /// digest, a restart during the repair could not tell that the new file is incomplete.
     async fn start_repair(&self, file: &Lost) {
         if self.replica.with(|it| it.logged_digest(file.id)).is_none()
-            || self.right_checksums(file.id, u32::MAX).await.is_err()
+            || self.right_checksums(file.id, 1).await.is_err()
             || self.halt.is_raised()
         {
             return;
@@ -120,12 +120,12 @@ impl Repairs {
             warn!("{prefix}the files of these databases were deleted or replaced: {names:?}");
             format!(
                 "{prefix}node {node} uses a database file that was deleted, moved or replaced, \
-                 and loses it when it stops. Move it back, or save every database that its log \
-                 names with `ringlite backup` now, which fails for an idle one whose file was \
-                 closed. If another member has the files, this node fetches the closed ones. \
-                 For the others restart it, or replace it if the format level is below 10. \
-                 Otherwise load the backups with `ringlite restore --replace`, or into a new node \
-                 if the whole directory is gone"
+                 and loses it when it stops. Move it back, and restart the node if this warning \
+                 stays. Or save every database that its log names with `ringlite backup` now, \
+                 which fails for an idle one whose file was closed. If another member has the \
+                 files, this node fetches the closed ones. For the others restart it, or replace \
+                 it if the format level is below 10. Otherwise load the backups with `ringlite \
+                 restore --replace`, or into a new node if the whole directory is gone"
             )
         });
         (self.shards).set_warnings(&format!("{prefix}lost files"), Vec::from_iter(warning));

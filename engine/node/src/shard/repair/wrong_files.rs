@@ -120,8 +120,8 @@ impl Repairs {
     ) -> Result<(NodeAddress, FetchedChecksums)> {
         let mut reason = "no other node has it".to_owned();
         for other in self.sources_for(id) {
-            let (applied, _) = self.replica.with(Replica::serves_at);
-            match fetch_checksums(&self.peers, &other, id, applied, first).await {
+            let index_min = self.replica.with(|it| it.source_index_min(id));
+            match fetch_checksums(&self.peers, &other, id, index_min, first).await {
                 Ok(fetched) => return Ok((other, fetched)),
                 Err(error) => reason = format!("{other}: {error}"),
             }

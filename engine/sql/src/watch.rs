@@ -148,7 +148,7 @@ pub(super) struct Watch {
     missing: Mutex<Option<Missing>>,
     /// The large transaction that it is about to commit.
     waiting: Mutex<Option<Arc<Waiting>>>,
-    /// Its place among the runs that need large values, and whether it has paused for that.
+    /// Its place among the runs that need much memory, and whether it has paused for that.
     turn: Mutex<Option<Turn>>,
     awaits_turn: AtomicBool,
     notes: Mutex<Notes>,

@@ -23,7 +23,7 @@ pub struct PasswordMemory {
 }
 
 impl PasswordMemory {
-    /// Blocks until there is room, but never fails. With a memory setting, checks run one at a time.
+    /// Blocks until there is room, but never fails. With a memory setting, one runs at a time.
     pub fn reserve(bytes: usize) -> Self {
         let running = limit_bytes().map(|_| RUNNING.lock().unwrap_or_else(PoisonError::into_inner));
         // Requests and SQLite's heap may still grow to the size of the whole account.

@@ -44,6 +44,8 @@ const AUDITED_SOURCES: [&CStr; 1] = [
 /// The clock is checked whenever [`LARGE_BYTES`] have been allocated in total, where each
 /// allocation counts as at least this size. A short statement never gets there.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
+/// While the heap is half full, a run that has grown by this much counts as large.
+const GROWN_BYTES_MAX: isize = 64 << 10;
 
 /// SQLite's static mutexes, except that of its allocator.
 const OTHER_MUTEXES: [c_int; 8] = [
@@ -83,6 +85,8 @@ thread_local! {
     static RUNNING: Cell<*const Watch> = const { Cell::new(std::ptr::null()) };
     /// Bytes allocated since the run was resumed or the clock was checked.
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
+    /// Bytes allocated and not freed since the run was resumed, while the heap was half full.
+    static GROWN: Cell<isize> = const { Cell::new(0) };
 }
 
 /// Installs the hooks, unless SQLite is already initialised or is not an audited version.
@@ -159,6 +163,7 @@ pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() ->
         return resume();
     }
     ALLOCATED.set(0);
+    GROWN.set(0);
     let _restore = Restore(RUNNING.replace(watch));
     resume()
 }
@@ -189,6 +194,18 @@ fn watch_to_consult<'run>(bytes: usize) -> Option<&'run Watch> {
     (is_due && !std::thread::panicking()).then_some(watch)
 }
 
+/// Records a change of the heap's size. Returns whether the run has grown much under pressure.
+fn note_growth(bytes: isize) -> bool {
+    /// Not inlined, like [`watch_to_consult`].
+    #[inline(never)]
+    fn add(bytes: isize) -> bool {
+        let grown = GROWN.get() + bytes;
+        GROWN.set(if grown < GROWN_BYTES_MAX { grown } else { 0 });
+        grown >= GROWN_BYTES_MAX
+    }
+    used_bytes() > LIMIT_BYTES.load(Ordering::Relaxed) / 2 && add(bytes)
+}
+
 /// Lets the current run pause before an SQL function of ours processes this many bytes.
 pub(in super::super) fn before_processing(bytes: usize) {
     if let Some(watch) = watch_to_consult(bytes)
@@ -201,7 +218,8 @@ pub(in super::super) fn before_processing(bytes: usize) {
 /// Lets the current run pause before SQLite allocates `bytes`, `growth` more than before. Returns
 /// whether the allocation may still succeed.
 fn before_allocating(bytes: c_int, growth: c_int) -> bool {
-    let bytes = usize::try_from(bytes).unwrap_or(0);
+    let is_growing = note_growth(growth as isize);
+    let bytes = (bytes.max(0) as usize).max(usize::from(is_growing) * LARGE_BYTES);
     let Some(watch) = watch_to_consult(bytes) else {
         return true;
     };
@@ -209,16 +227,16 @@ fn before_allocating(bytes: c_int, growth: c_int) -> bool {
         return !watch.must_stop();
     }
     let (pauses, growth) = (watch.should_pause_before(bytes), growth.max(0));
-    let may_wait = watch.may_need_turn(growth as usize);
-    if !(pauses || may_wait) || !holds_no_other_mutex() {
+    let waits = watch.needs_turn(used_bytes() as usize, growth as usize, is_growing);
+    if !(pauses || waits) || !holds_no_other_mutex() {
         return true;
     }
     unlocked(|| {
         if pauses {
             watch.pause();
         }
-        if may_wait {
-            watch.await_turn(growth as usize);
+        if waits {
+            watch.await_turn();
         }
         // SQLite checked its limit before the pause, and other runs have allocated since.
         // SAFETY: both calls are allowed at any time; -1 only reads the limit.
@@ -312,6 +330,7 @@ unsafe extern "C" fn free(block: *mut c_void) {
     // SAFETY: the block is one of the inner allocator, and SQLite frees it once.
     unsafe {
         let bytes = (inner.size)(block);
+        note_growth(-(bytes as isize));
         USED_BYTES.fetch_sub(bytes as isize, Ordering::Relaxed);
         match usize::try_from(bytes) {
             // Unmapping tens of megabytes takes milliseconds.

@@ -1,4 +1,5 @@
-//! With a memory setting, a run waits for its [turn](Turn) before it allocates a large value.
+//! With a memory setting, a run waits for its [turn](Turn) before it allocates a large value,
+//! or keeps growing while the heap is half full.
 
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use super::Watch;
 use super::offload::LARGE_BYTES;
-use crate::limits::{heap_bytes, heap_limit};
+use crate::limits::heap_limit;
 use crate::memory::{Turn, limit_bytes};
 
 /// A value below the heap limit divided by this needs no turn while half of the heap is free.
@@ -15,17 +16,20 @@ const TURN_DIVISOR: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 impl Watch {
-    /// Whether an allocation that makes SQLite's heap grow by this much may have to wait.
-    pub(super) fn may_need_turn(&self, growth: usize) -> bool {
-        growth >= LARGE_BYTES && limit_bytes().is_some() && self.is_heavy() && self.may_pause()
+    /// Whether the run needs its turn before it makes a heap of `used` bytes grow by `growth`.
+    /// Others wait for a writer, so it continues although it `is_growing` in small steps.
+    pub(super) fn needs_turn(&self, used: usize, growth: usize, is_growing: bool) -> bool {
+        let limit = heap_limit();
+        let is_short = match growth >= LARGE_BYTES {
+            true => growth >= limit / TURN_DIVISOR || used + growth > limit / 2,
+            false => is_growing && !self.writes(),
+        };
+        is_short && limit_bytes().is_some() && self.may_pause()
     }
 
     /// Pauses until the run has its turn, or must stop. It keeps the turn until it ends. The caller
     /// must hold none of SQLite's mutexes.
-    pub(super) fn await_turn(&self, growth: usize) {
-        if growth < heap_limit() / TURN_DIVISOR && heap_bytes() + growth <= heap_limit() / 2 {
-            return;
-        }
+    pub(super) fn await_turn(&self) {
         let has_come = || self.turn().get_or_insert_with(Turn::enqueue).has_come();
         while self.is_off_loop() && !has_come() && !self.is_stopped() {
             self.awaits_turn.store(true, Ordering::Relaxed);
@@ -43,7 +47,7 @@ impl Watch {
 
     /// The run has ended.
     pub(crate) fn end_turn(&self) {
-        if self.is_heavy() {
+        if limit_bytes().is_some() {
             self.turn().take();
         }
     }

@@ -20,15 +20,17 @@ use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode, Version};
+use ringlite_replica::Error;
 use ringlite_runtime::executor;
-use ringlite_sql::memory;
+use ringlite_sql::memory::{self, Charge, Exhausted};
 
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;
 use super::ordinary::{self, Unparsed};
 use super::placement::{self, Arrival, Client, Executor, MovedConnection};
 use super::relay::Forwardable;
-use super::request_body::RequestBody;
+use super::request_body::{RequestBody, UNCOPIED_BYTES_MAX};
+use super::requests::error_response;
 use super::responses::{Response, plain};
 use super::results::LargeResult;
 use super::shutdown::Registration;
@@ -90,6 +92,17 @@ async fn serve(http: &Rc<Http>, socket: ClientSocket, mut client: Client, open: 
         Err(error) => debug!("HTTP connection closed: {error}"),
     }
     socket.close(http.shutdown.stops(&open, || false)).await;
+}
+
+/// Counts what hyper buffers for a large request, which it does before the request has its turn.
+fn reserve_buffers(request: &Parts, body_bytes: Option<u64>) -> Result<Option<Charge>, Exhausted> {
+    let values = request.headers.values().map(HeaderValue::len);
+    let head_bytes = values.sum::<usize>() + request.uri.query().map_or(0, str::len);
+    let body_bytes = body_bytes.unwrap_or(u64::MAX).min(HEAD_BYTES_MAX as u64) as usize;
+    let bytes = 2 * head_bytes + body_bytes;
+    (bytes > UNCOPIED_BYTES_MAX)
+        .then(|| Charge::for_buffers(bytes))
+        .transpose()
 }
 
 struct Connection<'a> {
@@ -242,6 +255,7 @@ impl Connection<'_> {
         } else if executor == Executor::Thread {
             self.socket.stop_recording();
         }
+        let buffers = reserve_buffers(&parts, body.size_hint().exact());
         let (mut incoming, body) = (RequestBody::new(body), Bytes::new());
         let mut request = Forwardable { parts, body };
         async move {
@@ -252,6 +266,13 @@ impl Connection<'_> {
             if self.has_responded.get() {
                 yield_now().await;
             }
+            let _buffers = match buffers {
+                // It may have been executed on the executor that this connection comes from.
+                Err(exhausted) if self.response.borrow().is_none() => {
+                    return Ok(self.reject(&mut request.parts, &exhausted.into()));
+                }
+                buffers => buffers,
+            };
             let responded = pin!(self.respond(&mut request, &mut incoming, password));
             async { Ok(responded.await) }.or(self.client_gone()).await
         }
@@ -322,6 +343,14 @@ impl Connection<'_> {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         self.finish(sender, &mut response);
+        response
+    }
+
+    /// The response to a request whose body is not read. It closes the connection.
+    fn reject(&self, request: &mut Parts, error: &Error) -> Response {
+        let mut response = error_response(error);
+        (response.headers_mut()).insert(header::CONNECTION, HeaderValue::from_static("close"));
+        self.finish(self.begin(request), &mut response);
         response
     }
 

@@ -12,7 +12,7 @@ use ringlite_replica::request::{Account, WriteTag};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_runtime::executor;
 use ringlite_session::{Attempted, Failure, Route, Step, WriteId};
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{NO_ROOM_FOR_SESSION, Reservation};
 use rusqlite::ffi;
 
 use super::Http;
@@ -193,6 +193,11 @@ pub(super) fn status_of(error: &Error) -> StatusCode {
     match (error, error.code() & 0xff) {
         (Error::OutcomeUnknown, _) => StatusCode::CONFLICT,
         _ if error.kind() == ErrorKind::CursorExpired => StatusCode::GONE,
+        (Error::Sqlite { message, .. }, ffi::SQLITE_NOMEM)
+            if message.ends_with(NO_ROOM_FOR_SESSION) =>
+        {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
         (Error::Sqlite { .. } | Error::Misuse { .. }, code) => match code {
             ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
             ffi::SQLITE_NOTFOUND => StatusCode::NOT_FOUND,

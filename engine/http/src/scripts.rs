@@ -163,9 +163,10 @@ impl Load<'_> {
 /// A full disk and the client's own errors keep their status.
 fn would_invite_retry(error: &Error, has_run: bool) -> bool {
     match error {
-        Error::Sqlite { .. } | Error::Misuse { .. } => {
-            status_of(error) == StatusCode::INTERNAL_SERVER_ERROR
-        }
+        Error::Sqlite { .. } | Error::Misuse { .. } => match status_of(error) {
+            StatusCode::SERVICE_UNAVAILABLE => has_run,
+            status => status == StatusCode::INTERNAL_SERVER_ERROR,
+        },
         _ => has_run,
     }
 }

@@ -109,6 +109,8 @@ pub(super) struct Observed {
     does_more: bool,
     /// It uses or changes state that only its connection has.
     pub(super) touches_connection: bool,
+    /// Some of that state is other than temporary tables.
+    touches_more_than_tables: bool,
     /// One of its triggers calls `changes()` after a write by a trigger.
     pub(super) triggers_read_changes: bool,
     /// It calls `changes()`, `last_insert_rowid()` or a similar function.
@@ -146,8 +148,7 @@ impl Observed {
         if let AuthAction::Update { .. } | AuthAction::Delete { .. } = context.action {
             self.modified.add(context.database_name, Permissions::READ);
         }
-        // Temporary tables, and their indexes and triggers, belong to the connection.
-        self.touches_connection |= context.database_name == Some("temp");
+        let is_temporary = context.database_name == Some("temp");
         match context.action {
             AuthAction::Insert { .. } | AuthAction::Update { .. } | AuthAction::Delete { .. } => {
                 self.writes_rows = true;
@@ -155,7 +156,8 @@ impl Observed {
             }
             // Its value depends on the connection: it changes when other connections write.
             AuthAction::Read { table_name, .. } => {
-                self.touches_connection |= table_name.eq_ignore_ascii_case("pragma_data_version");
+                self.touches_more_than_tables |=
+                    table_name.eq_ignore_ascii_case("pragma_data_version");
             }
             AuthAction::Pragma {
                 pragma_name,
@@ -165,7 +167,8 @@ impl Observed {
                 // Lasting settings are recorded one by one instead.
                 let is_recorded =
                     matches!(self.subject, Some(Subject::Setting(at)) if !at.is_transient());
-                self.touches_connection |= is_data_version
+                self.touches_more_than_tables |= is_data_version
+                    || is_temporary
                     || !is_recorded && pragmas::changes_session(pragma_name, pragma_value);
                 if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
                     self.switches_auto_vacuum_on =
@@ -186,16 +189,18 @@ impl Observed {
                 self.reads_counts |=
                     counts || names.any(|name| function_name.eq_ignore_ascii_case(name));
                 let is_within = counts && context.accessor.is_some();
-                self.touches_connection |= is_within;
+                self.touches_more_than_tables |= is_within;
                 self.triggers_read_changes |= is_within && self.trigger_writes;
             }
             AuthAction::Select | AuthAction::Recursive => self.selects = true,
             AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { .. } => {
                 self.does_more = true;
-                self.touches_connection = true;
+                self.touches_more_than_tables = true;
             }
             _ => self.does_more = true,
         }
+        // Temporary tables, and their indexes and triggers, belong to the connection.
+        self.touches_connection |= is_temporary || self.touches_more_than_tables;
     }
 
     /// Records the properties that go beyond reading and writing rows.
@@ -263,6 +268,8 @@ struct State {
     observed: Observed,
     /// Whether any compiled or recompiled statement has used state that only the connection has.
     has_state: bool,
+    /// Whether some of that state is other than temporary tables.
+    has_more_than_tables: bool,
     /// The permissions of the session's user. `None` allows everything.
     allowed: Option<Arc<Allowed>>,
     /// The lasting settings that PRAGMAs have applied to the connection.
@@ -419,6 +426,7 @@ pub(super) fn observe<T>(
     // Also for an invalid text: a PRAGMA may have taken effect before SQLite found the error.
     let is_compiled = call == Call::Prepare || observed.denial == Some(Denial::Changed);
     state.has_state |= is_compiled && observed.touches_connection;
+    state.has_more_than_tables |= is_compiled && observed.touches_more_than_tables;
     (result, observed)
 }
 
@@ -473,6 +481,17 @@ pub(super) fn has_state(connection: &Connection) -> bool {
 /// table.
 pub(super) fn has_private_state(connection: &Connection) -> bool {
     state_of(connection).is_some_and(|state| lock(state).has_state)
+}
+
+/// Forgets a private state that consists only of temporary tables, if they `are_dropped`. The
+/// connection must have no compiled statements, which could create some.
+pub(super) fn forget_temporary_tables(connection: &Connection, are_dropped: impl FnOnce() -> bool) {
+    let has_only_tables = |state: &State| state.has_state && !state.has_more_than_tables;
+    if let Some(state) = state_of(connection).filter(|state| has_only_tables(&lock(state)))
+        && are_dropped()
+    {
+        lock(state).has_state = false;
+    }
 }
 
 /// The lasting settings of a connection.
@@ -558,6 +577,7 @@ pub(super) fn install(
         call: Call::Prepare,
         observed: Observed::default(),
         has_state: false,
+        has_more_than_tables: false,
         allowed: None,
         settings: Settings::NONE,
         may_defer: false,

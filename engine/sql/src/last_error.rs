@@ -6,7 +6,8 @@ use ringlite_replica::Error;
 use ringlite_vfs::Refusal;
 use rusqlite::{Connection, ffi};
 
-use super::limits::is_heap_held_by_others;
+use super::limits::{heap_bytes_of_others, heap_limit};
+use super::memory::HEAP_IN_USE;
 use super::schemas::schemas;
 
 /// The connection's last error, with SQLite's message unless a better one is known.
@@ -28,15 +29,7 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
             committed since its first read: roll back and run it again, or begin it with BEGIN \
             IMMEDIATE"
             .into(),
-        // Not "busy", which would make clients retry the statement outside its transaction.
-        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM if is_heap_held_by_others(connection) => {
-            "out of memory: other sessions are using this node's memory for SQLite: roll back, \
-             and retry later"
-                .into()
-        }
-        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => {
-            "out of memory: the statement exceeds this node's memory limit for SQLite".into()
-        }
+        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => out_of_memory(connection),
         ffi::SQLITE_FULL => match rejection(connection) {
             None => message,
             Some(Refusal::Stopped) => return Error::interrupted(),
@@ -51,6 +44,25 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
         _ => message,
     };
     Error::Sqlite { code, message }
+}
+
+/// How much more the statement would have needed is unknown. Its error is never "busy", which would
+/// make clients retry it although SQLite may have rolled back its transaction.
+fn out_of_memory(connection: &Connection) -> String {
+    const EXCEEDS: &str =
+        "out of memory: the statement exceeds this node's memory limit for SQLite";
+    let (others, limit) = (heap_bytes_of_others(connection), heap_limit());
+    if others > limit / 3 {
+        HEAP_IN_USE.into()
+    } else if others > limit / 16 {
+        let (others, limit) = (others.div_ceil(1 << 20), limit >> 20);
+        format!(
+            "{EXCEEDS} of {limit} MiB, of which other sessions hold {others} MiB: make it smaller, \
+             or retry once they have ended"
+        )
+    } else {
+        EXCEEDS.into()
+    }
 }
 
 /// Why the VFS rejected a write of the transaction, if it did.

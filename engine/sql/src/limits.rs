@@ -62,8 +62,8 @@ pub(super) fn heap_limit() -> usize {
     HEAP_BYTES.load(Ordering::Relaxed) as usize
 }
 
-/// Whether other connections hold clearly more of the heap than caches would give up.
-pub(super) fn is_heap_held_by_others(connection: &Connection) -> bool {
+/// The part of the heap that other connections hold.
+pub(super) fn heap_bytes_of_others(connection: &Connection) -> usize {
     let kinds = [
         ffi::SQLITE_DBSTATUS_CACHE_USED,
         ffi::SQLITE_DBSTATUS_SCHEMA_USED,
@@ -77,7 +77,7 @@ pub(super) fn is_heap_held_by_others(connection: &Connection) -> bool {
         };
         bytes as usize
     });
-    heap_bytes().saturating_sub(own_bytes.iter().sum()) > heap_limit() / 3
+    heap_bytes().saturating_sub(own_bytes.iter().sum())
 }
 
 /// The largest page cache that one session may request. It is also the memory of its sorts.

@@ -12,10 +12,9 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) use account::has_room_for_statement;
 pub use account::{
-    Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for, limit_bytes,
-    set_limit,
+    Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for,
+    has_room_for_statement, limit_bytes, set_limit,
 };
 use admission::Admitted;
 use bytes::Bytes;
@@ -33,6 +32,13 @@ const SMALL_BYTES_MAX: usize = 1 << 20;
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 /// How often a thread that waits for memory tries again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The message of `SQLITE_NOMEM` for a statement that has probably failed only because of others.
+pub const HEAP_IN_USE: &str = "out of memory: other sessions are using this node's memory for \
+    SQLite: roll back, and retry later";
+/// The same for a session that could not be opened, so that nothing was executed.
+pub const NO_ROOM_FOR_SESSION: &str = "out of memory: this node's memory limit for SQLite leaves \
+    no room for another session: retry later, or close some";
 
 static USED_BYTES: &AtomicUsize = &account::CHARGED_BYTES[Consumer::Requests as usize];
 /// Whether an [`Overdraft`] exists.

@@ -337,6 +337,79 @@ fn a_large_queued_write_is_stored() {
     assert_eq!(found[0]["values"], json!([[3 << 20]]));
 }
 
+/// Sessions that have each run `sql`, as many as fit, but at most 300.
+fn sessions_after(nodes: &Nodes, sql: &str) -> Vec<Client> {
+    let open = |_| {
+        let mut client = Client::connect_to(&nodes.addresses()[0]).ok()?;
+        client.open("app").ok()?;
+        client.execute(sql, &[]).ok().map(|_| client)
+    };
+    (0..300).map_while(open).collect()
+}
+
+#[test]
+fn a_queued_write_waits_while_other_sessions_hold_the_heap() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let post = |path, body| crate::http::results(&nodes.addresses()[0], path, &body);
+    let holders = sessions_after(&nodes, "CREATE TEMP TABLE x (a)");
+    let insert = json!([["INSERT INTO t VALUES (1, ?)", "x".repeat(1 << 20)]]);
+    post("/db/execute?queue&database=app", insert);
+    std::thread::sleep(Duration::from_millis(500));
+    drop(holders);
+    post("/db/execute?queue&wait&database=app", json!([]));
+    let found = post("/db/query?database=app", json!(["SELECT count(*) FROM t"]));
+    assert_eq!(found[0]["values"], json!([[1]]));
+}
+
+#[test]
+fn sessions_that_have_dropped_their_temporary_tables_make_room() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let mut keeper = connect(&nodes.addresses());
+    keeper
+        .execute("CREATE TEMP TABLE x AS SELECT 7", &[])
+        .unwrap();
+    let sessions = sessions_after(&nodes, "CREATE TEMP TABLE x (a); DROP TABLE x");
+    assert_eq!(sessions.len(), 300);
+    assert_eq!(
+        keeper.query("SELECT * FROM x", &[]).unwrap().rows,
+        [[Value::Integer(7)]]
+    );
+}
+
+#[test]
+fn stored_sql_has_a_common_limit() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let store =
+        json!({"requests": [{"type": "store_sql", "sql_id": 1, "sql": " ".repeat(400_000)}]});
+    let post = || crate::http::results(&nodes.addresses()[0], "/v3/pipeline", &store);
+    let stored = (0..40).take_while(|_| post()[0]["type"] == "ok").count();
+    assert_eq!(stored, (8 << 20) / 400_000);
+}
+
+#[test]
+fn slow_uploads_stay_within_the_setting() {
+    process::allow_descriptors();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let address = &nodes.addresses()[0];
+    let begin = |_| {
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        let request = format!(
+            "POST /db/query HTTP/1.1\r\nHost: {address}\r\nContent-Length: 30000\r\n\
+             Cookie: {}\r\n\r\n",
+            "x".repeat(50_000)
+        );
+        drop(std::io::Write::write_all(&mut stream, request.as_bytes()));
+        std::thread::sleep(Duration::from_millis(2));
+        stream
+    };
+    let _uploads = Vec::from_iter((0..600).map(begin));
+    assert!(anonymous_bytes(nodes.process_of(0)) < 48 << 20);
+}
+
 #[test]
 fn the_texts_of_prepared_statements_have_a_common_limit() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -7,7 +7,7 @@ use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::request::{Batch, BatchUse, Executed, Nanoseconds, StatementResult};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
-use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
+use ringlite_sql::memory::{Exhausted, Reservation, has_room_for_statement, large_budget_bytes};
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
@@ -23,6 +23,8 @@ use crate::Http;
 use crate::pacer::Pacer;
 use crate::requests::RequestContext;
 
+/// A stream may store this much, even if all together have reached their limit.
+const TEXTS_BYTES_ASSURED: usize = 4 << 10;
 /// The limits for the stored SQL of a stream. `@libsql/client` stores up to 450 KB unasked.
 const TEXTS_MAX: usize = 1_024;
 const TEXTS_BYTES_MAX: usize = 512 << 10;
@@ -135,7 +137,8 @@ impl<'a> Execution<'a> {
                 (self.store(*id, sql)).map_or_else(Answer::Failed, |()| Answer::Done("store_sql"))
             }
             Request::CloseSql(id) => {
-                self.stream.texts.remove(id);
+                let bytes = self.stream.texts.remove(id).map_or(0, |text| text.len());
+                (self.stream.text_memory).set(self.stream.text_memory.bytes() - bytes);
                 Answer::Done("close_sql")
             }
             Request::GetAutocommit => Answer::Autocommit(self.is_autocommit()),
@@ -152,12 +155,17 @@ impl<'a> Execution<'a> {
         if texts.contains_key(&id) {
             return Err(Problem::of_request(format!("the SQL id {id} is in use")));
         }
-        let bytes: usize = texts.values().chain([sql]).map(|text| text.len()).sum();
+        let bytes = self.stream.text_memory.bytes() + sql.len();
         if texts.len() >= TEXTS_MAX || bytes > TEXTS_BYTES_MAX {
             let message = "a stream stores at most 1024 texts of 512 KiB in total: close some";
             return Err(Problem::new("SQL_STORE_TOO_MANY", message));
         }
+        if bytes > TEXTS_BYTES_ASSURED && !has_room_for_statement(sql.len()) {
+            let message = "this node has no memory for more stored SQL: close some, or retry later";
+            return Err(Problem::new("SQL_STORE_TOO_MANY", message));
+        }
         texts.insert(id, Arc::clone(sql));
+        self.stream.text_memory.set(bytes);
         Ok(())
     }
 

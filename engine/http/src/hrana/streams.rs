@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use ringlite_replica::request::{Account, SessionCounts};
 use ringlite_runtime::executor;
 use ringlite_session::StreamSession;
+use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_sql::users::{Permissions, Users};
 use rustix::rand::{GetRandomFlags, getrandom};
 
@@ -34,6 +35,8 @@ pub(super) struct Stream {
     /// `None` once the session has ended. Later statements fail rather than autocommit.
     pub(super) session: Option<StreamSession>,
     pub(super) texts: HashMap<i32, Arc<str>>,
+    /// Their size.
+    pub(super) text_memory: Charge,
     /// Whether the open transaction began with `READONLY`.
     pub(super) is_read_only: bool,
     /// Set if an error has rolled back a transaction that the client has not ended yet.
@@ -195,6 +198,7 @@ impl Streams {
         let stream = Stream {
             session: Some(StreamSession::new(owner.0, owner.1, counts)),
             texts: HashMap::new(),
+            text_memory: Charge::new(Consumer::PreparedStatements, 0),
             is_read_only: false,
             abort: None,
         };

@@ -10,6 +10,7 @@ use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
 use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, ErrorKind, request::BatchUse};
 use ringlite_runtime::executor;
+use ringlite_sql::memory::{HEAP_IN_USE, NO_ROOM_FOR_SESSION};
 use rusqlite::ffi;
 
 use super::super::parameters::Parameters;
@@ -21,6 +22,7 @@ use super::super::{Http, merging, queries};
 use super::Queued;
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
+const RETRY_FOR_MEMORY_AFTER: Duration = Duration::from_millis(250);
 /// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 400;
 const UNKNOWN_CAUSE: &str = "the leader failed or a statement timed out";
@@ -184,9 +186,19 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
         let response = queries::execute(http, &context, BatchUse::Execute, &request).await;
         match interpret(response, is_transaction).await {
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
+            // Only a merged write is known to be one transaction, which has been rolled back.
+            Outcome::Lost(Loss::Failed(_, message))
+                if is_merged && lacks_memory_for_now(&message) =>
+            {
+                executor::sleep(RETRY_FOR_MEMORY_AFTER).await;
+            }
             outcome => return outcome,
         }
     }
+}
+
+fn lacks_memory_for_now(message: &str) -> bool {
+    message.ends_with(HEAP_IN_USE) || message.ends_with(NO_ROOM_FOR_SESSION)
 }
 
 async fn interpret(response: Response, is_transaction: bool) -> Outcome {

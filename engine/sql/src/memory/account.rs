@@ -127,7 +127,7 @@ pub fn has_room_for(bytes: usize) -> bool {
 }
 
 /// Whether clients may prepare a further statement that takes `bytes`.
-pub(crate) fn has_room_for_statement(bytes: usize) -> bool {
+pub fn has_room_for_statement(bytes: usize) -> bool {
     let bytes = Consumer::PreparedStatements.bytes() + bytes;
     limit_bytes().is_none_or(|limit| bytes <= limit / PREPARED_STATEMENTS)
 }
@@ -228,6 +228,17 @@ impl Charge {
             .is_none_or(fits)
             .then_some(charge)
             .ok_or(Exhausted::ForNow)
+    }
+
+    /// Counts the buffers of a connection for one request.
+    ///
+    /// # Errors
+    /// Neither the part for connections nor the whole account has room.
+    pub fn for_buffers(bytes: usize) -> Result<Self, Exhausted> {
+        match has_room_for(bytes) {
+            true => Ok(Self::new(Consumer::Connections, bytes)),
+            false => Self::for_connection(bytes),
+        }
     }
 
     /// The amount.

@@ -55,9 +55,7 @@ pub(super) fn cannot_open(database: &Database, error: &(dyn StdError + 'static))
     if codes.any(|code| code == ErrorCode::OutOfMemory) {
         return Error::Sqlite {
             code: ffi::SQLITE_NOMEM,
-            message: "out of memory: this node's memory limit for SQLite leaves no room for \
-                      another session: retry later, or close some"
-                .into(),
+            message: crate::memory::NO_ROOM_FOR_SESSION.into(),
         };
     }
     Error::Sqlite {

@@ -31,6 +31,12 @@ impl SqlSession {
     /// Drops the compiled statements and cached pages that are not in use.
     pub(crate) fn drop_caches(&mut self) {
         self.statements.drop_compiled();
+        if !self.in_transaction() && self.cursor.is_none() && !self.statements.has_compiled() {
+            authorizer::forget_temporary_tables(self.connection.sqlite(), || {
+                let count = "SELECT count(*) FROM temp.sqlite_schema";
+                self.connection.internal().number(count) == Ok(0)
+            });
+        }
         // SAFETY: the connection is open, and no other thread uses it.
         unsafe { ffi::sqlite3_db_release_memory(self.connection.sqlite().handle()) };
     }

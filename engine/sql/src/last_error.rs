@@ -7,7 +7,7 @@ use ringlite_vfs::Refusal;
 use rusqlite::{Connection, ffi};
 
 use super::limits::{heap_bytes_of_others, heap_limit};
-use super::memory::HEAP_IN_USE;
+use super::memory::{HEAP_IN_USE, HEAP_PARTLY_IN_USE};
 use super::schemas::schemas;
 
 /// The connection's last error, with SQLite's message unless a better one is known.
@@ -57,8 +57,8 @@ fn out_of_memory(connection: &Connection) -> String {
     } else if others > limit / 16 {
         let (others, limit) = (others.div_ceil(1 << 20), limit >> 20);
         format!(
-            "{EXCEEDS} of {limit} MiB, of which other sessions hold {others} MiB: make it smaller, \
-             or retry once they have ended"
+            "{EXCEEDS} of {limit} MiB, of which other sessions hold {others} MiB: \
+             {HEAP_PARTLY_IN_USE}"
         )
     } else {
         EXCEEDS.into()

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 pub use account::{
     Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for,
-    has_room_for_statement, limit_bytes, set_limit,
+    has_room_for_statement, is_heap_nearly_full, limit_bytes, set_limit,
 };
 use admission::Admitted;
 use bytes::Bytes;
@@ -35,8 +35,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The message of `SQLITE_NOMEM` for a statement that has probably failed only because of others.
 pub const HEAP_IN_USE: &str = "out of memory: other sessions are using this node's memory for \
-    SQLite: roll back, and retry later";
-/// The same for a session that could not be opened, so that nothing was executed.
+    SQLite: roll back, and retry later from the failed statement; earlier ones may have committed";
+/// The end of that for a statement that may have failed because of others, or may never fit.
+pub const HEAP_PARTLY_IN_USE: &str = "make it smaller, or retry this statement once they have \
+    ended; earlier ones may have committed";
+/// That for a session that could not be opened, so that nothing was executed.
 pub const NO_ROOM_FOR_SESSION: &str = "out of memory: this node's memory limit for SQLite leaves \
     no room for another session: retry later, or close some";
 

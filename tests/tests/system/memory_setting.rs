@@ -352,14 +352,17 @@ fn a_queued_write_waits_while_other_sessions_hold_the_heap() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = small_node(directory.path());
     let post = |path, body| crate::http::results(&nodes.addresses()[0], path, &body);
-    let holders = sessions_after(&nodes, "CREATE TEMP TABLE x (a)");
-    let insert = json!([["INSERT INTO t VALUES (1, ?)", "x".repeat(1 << 20)]]);
-    post("/db/execute?queue&database=app", insert);
-    std::thread::sleep(Duration::from_millis(500));
-    drop(holders);
-    post("/db/execute?queue&wait&database=app", json!([]));
-    let found = post("/db/query?database=app", json!(["SELECT count(*) FROM t"]));
-    assert_eq!(found[0]["values"], json!([[1]]));
+    let plain = "INSERT INTO t VALUES (1, length(randomblob(3000000)))";
+    let script = "DELETE FROM t; INSERT INTO t VALUES (2, length(randomblob(3000000)))";
+    for (id, sql) in [(1, plain), (2, script)] {
+        let holders = sessions_after(&nodes, "CREATE TEMP TABLE x (a)");
+        post("/db/execute?queue&database=app", json!([sql]));
+        std::thread::sleep(Duration::from_millis(500));
+        drop(holders);
+        post("/db/execute?queue&wait&database=app", json!([]));
+        let found = post("/db/query?database=app", json!(["SELECT id FROM t"]));
+        assert_eq!(found[0]["values"], json!([[id]]));
+    }
 }
 
 #[test]

@@ -121,6 +121,7 @@ impl Problem {
             "STREAM_EXPIRED",
             "SQLITE_BUSY",
             "SQLITE_ABORT",
+            "SQLITE_NOMEM",
         ];
         if !retryable.contains(&&*self.code) {
             return self;

@@ -3,14 +3,14 @@
 //! The leader's own queue is not used: a write that waits there is lost with the leader.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
 use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, ErrorKind, request::BatchUse};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::{HEAP_IN_USE, NO_ROOM_FOR_SESSION};
+use ringlite_sql::memory::{self, HEAP_IN_USE, HEAP_PARTLY_IN_USE, NO_ROOM_FOR_SESSION};
 use rusqlite::ffi;
 
 use super::super::parameters::Parameters;
@@ -23,6 +23,8 @@ use super::Queued;
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const RETRY_FOR_MEMORY_AFTER: Duration = Duration::from_millis(250);
+/// How long a write waits for memory that it may not need, or that may never suffice.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 400;
 const UNKNOWN_CAUSE: &str = "the leader failed or a statement timed out";
@@ -174,7 +176,11 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     if let Some(key) = &write.idempotency_key {
         parts.headers.insert(queries::IDEMPOTENCY_KEY, key.clone());
     }
-    let request = Forwardable { parts, body };
+    let (request, began) = (Forwardable { parts, body }, Instant::now());
+    // It could not be retried, since it may commit in parts.
+    while !write.can_merge && memory::is_heap_nearly_full() && began.elapsed() < MEMORY_WAIT_MAX {
+        executor::sleep(RETRY_AFTER).await;
+    }
     loop {
         // The write was acknowledged, so a change of its user's password must not lose it. Nor
         // must a repair of the users' file.
@@ -188,7 +194,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
             // Only a merged write is known to be one transaction, which has been rolled back.
             Outcome::Lost(Loss::Failed(_, message))
-                if is_merged && lacks_memory_for_now(&message) =>
+                if is_merged && lacks_memory_for_now(&message, began) =>
             {
                 executor::sleep(RETRY_FOR_MEMORY_AFTER).await;
             }
@@ -197,8 +203,10 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
 }
 
-fn lacks_memory_for_now(message: &str) -> bool {
-    message.ends_with(HEAP_IN_USE) || message.ends_with(NO_ROOM_FOR_SESSION)
+fn lacks_memory_for_now(message: &str, began: Instant) -> bool {
+    message.ends_with(HEAP_PARTLY_IN_USE) && began.elapsed() < MEMORY_WAIT_MAX
+        || message.ends_with(HEAP_IN_USE)
+        || message.ends_with(NO_ROOM_FOR_SESSION)
 }
 
 async fn interpret(response: Response, is_transaction: bool) -> Outcome {

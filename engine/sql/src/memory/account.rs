@@ -126,6 +126,11 @@ pub fn has_room_for(bytes: usize) -> bool {
     })
 }
 
+/// Whether less than a quarter of SQLite's heap is free.
+pub fn is_heap_nearly_full() -> bool {
+    limits::heap_bytes() > limits::heap_limit() / 4 * 3
+}
+
 /// Whether clients may prepare a further statement that takes `bytes`.
 pub fn has_room_for_statement(bytes: usize) -> bool {
     let bytes = Consumer::PreparedStatements.bytes() + bytes;

@@ -11,8 +11,7 @@ use super::connection::SessionConnection;
 use super::read_validation::{ReadValidation, RecordedRead};
 use super::statement_cache::{Home, Ready, Statements};
 use super::{PAUSE_BYTES, PAUSE_ROWS};
-use crate::limits::{heap_bytes, heap_limit};
-use crate::memory::{Consumer, Reservation, budget_bytes};
+use crate::memory::{Consumer, Reservation, budget_bytes, is_heap_nearly_full};
 use crate::statement::{Statement, Step};
 
 const SMALL_BATCH_BYTES: usize = 4 << 10;
@@ -72,7 +71,7 @@ impl Cursor {
         }
         let others = STREAMS.fetch_add(1, Ordering::Relaxed);
         self.stream = Some(Stream);
-        others < STREAMS_MIN || heap_bytes() <= heap_limit() / 4 * 3
+        others < STREAMS_MIN || !is_heap_nearly_full()
     }
 
     pub(super) fn statement(&self) -> &Statement {

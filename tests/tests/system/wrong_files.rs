@@ -155,9 +155,9 @@ fn a_member_that_lags_supplies_the_pages_of_an_idle_database() {
     client
         .execute("CREATE TABLE large AS SELECT 0 AS a", &[])
         .unwrap();
-    for _ in 0..60 {
+    for _ in 0..12 {
         client
-            .execute("UPDATE large SET a = randomblob(500000)", &[])
+            .execute("UPDATE large SET a = randomblob(8000000)", &[])
             .unwrap();
     }
     close_files(&nodes, 1);
@@ -165,6 +165,7 @@ fn a_member_that_lags_supplies_the_pages_of_an_idle_database() {
     std::fs::remove_file(path_of(&nodes, 0, "app")).unwrap();
     nodes.restart(2);
     wait_for_log(&nodes, 0, "repaired database app", 1);
+    wait_for_log(&nodes, 2, "a snapshot up to", 1);
     assert_rows(&nodes, 100);
 }
 

@@ -43,6 +43,7 @@ pub mod settings;
 mod statement;
 mod subject;
 mod text_functions;
+mod turns;
 mod unlisted_files;
 mod verb;
 mod watch;

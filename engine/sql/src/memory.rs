@@ -6,7 +6,6 @@ mod account;
 mod admission;
 mod passwords;
 mod trimming;
-mod turns;
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +20,6 @@ use bytes::Bytes;
 pub use passwords::PasswordMemory;
 use ringlite_replica::{BusyReason, Error};
 pub use trimming::{count_for_trim, due_trim, set_trim};
-pub(crate) use turns::Turn;
 
 /// The size of the budget.
 static BUDGET_BYTES: AtomicUsize = AtomicUsize::new(384 << 20);

@@ -25,7 +25,7 @@ use rusqlite::{InterruptHandle, ffi};
 use states::{Caller, Changes, CommitPhase, State, WriteAccess};
 use thread_bound::LoopLink;
 
-use super::memory::Turn;
+use super::turns::Turn;
 use super::verb::Verb;
 
 /// Suspends a run's coroutine, and returns control to the code that resumed it.

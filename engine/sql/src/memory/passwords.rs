@@ -3,7 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::{Admitted, Charge, Consumer, Turn, has_room_for, large_budget_bytes, limit_bytes};
+use super::{Admitted, Charge, Consumer, has_room_for, large_budget_bytes, limit_bytes};
+use crate::turns::Turn;
 
 /// How long a check waits for large requests. Those of a slow client may never end.
 const REQUESTS_WAIT_MAX: Duration = Duration::from_secs(1);

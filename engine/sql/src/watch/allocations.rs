@@ -118,6 +118,12 @@ pub(in super::super) fn enforce_limit(bytes: usize) -> bool {
     IS_CALLED_LOCKED.load(Ordering::Relaxed)
 }
 
+/// That total, if there is a memory setting.
+pub(super) fn enforced_limit() -> Option<usize> {
+    let bytes = LIMIT_BYTES.load(Ordering::Relaxed);
+    (bytes < isize::MAX).then_some(bytes as usize)
+}
+
 /// Whether SQLite is the bundled library, in an audited version. A system library may have patches
 /// or other options, even with the same source id.
 fn is_audited() -> bool {

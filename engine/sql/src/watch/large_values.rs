@@ -6,9 +6,9 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Watch;
+use super::allocations::enforced_limit;
 use super::offload::LARGE_BYTES;
-use crate::limits::heap_limit;
-use crate::memory::{Turn, limit_bytes};
+use crate::turns::Turn;
 
 /// A value below the heap limit divided by this needs no turn while half of the heap is free.
 const TURN_DIVISOR: usize = 16;
@@ -19,12 +19,14 @@ impl Watch {
     /// Whether the run needs its turn before it makes a heap of `used` bytes grow by `growth`.
     /// Others wait for a writer, so it continues although it `is_growing` in small steps.
     pub(super) fn needs_turn(&self, used: usize, growth: usize, is_growing: bool) -> bool {
-        let limit = heap_limit();
+        let Some(limit) = enforced_limit() else {
+            return false;
+        };
         let is_short = match growth >= LARGE_BYTES {
             true => growth >= limit / TURN_DIVISOR || used + growth > limit / 2,
             false => is_growing && !self.writes(),
         };
-        is_short && limit_bytes().is_some() && self.may_pause()
+        is_short && self.may_pause()
     }
 
     /// Pauses until the run has its turn, or must stop. It keeps the turn until it ends. The caller
@@ -47,7 +49,7 @@ impl Watch {
 
     /// The run has ended.
     pub(crate) fn end_turn(&self) {
-        if limit_bytes().is_some() {
+        if enforced_limit().is_some() {
             self.turn().take();
         }
     }

@@ -43,7 +43,7 @@ fn describe(node: u64, consumer: Consumer) -> String {
         Consumer::PreparedStatements => ("it may soon reject further ones", "finalize some"),
         Consumer::Functions | Consumer::Patterns => (EXCEEDS, "use fewer rows or simpler patterns"),
         Consumer::Webhook => (EXCEEDS, "store smaller rows"),
-        Consumer::Passwords => (EXCEEDS, "set the password anew"),
+        Consumer::Passwords => (EXCEEDS, "set the password again"),
         _ => ("it may soon reject connections", "close some"),
     };
     let setting = memory::limit_bytes().map_or("", |_| ", or raise --memory");

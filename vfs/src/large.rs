@@ -11,7 +11,8 @@ use std::path::PathBuf;
 
 use crate::commit_note::CommitNote;
 use crate::database::Database;
-use crate::error::VfsError;
+use crate::error::{VfsError, is_disk_full};
+use crate::options::VfsOptions;
 use crate::page::{Page, PageNumber, PageSize};
 use crate::spill::Spill;
 use crate::unnamed_file::Owner;
@@ -182,17 +183,28 @@ impl Staged {
         if has_memory {
             return Ok(());
         }
-        let failed = |error| VfsError::io("write a large transaction in", &self.directory, error);
+        let Err(error) = self.spill_memory() else {
+            return Ok(());
+        };
+        // A lower limit than the default must not stop a node that could otherwise continue.
+        let bytes = self.in_memory.len() * page_bytes;
+        if is_disk_full(&error) && bytes <= VfsOptions::TRANSACTION_MEMORY_BYTES_DEFAULT {
+            return Ok(());
+        }
+        let operation = "write a large transaction in";
+        Err(VfsError::io(operation, &self.directory, error))
+    }
+
+    /// Moves the pages from memory to the spill file. Those that it cannot write stay.
+    fn spill_memory(&mut self) -> std::io::Result<()> {
         let spill = match &mut self.spill {
             Some(spill) => spill,
-            none => {
-                let made = Spill::create(&self.directory, self.page_size, Owner::Node);
-                none.insert(made.map_err(failed)?)
-            }
+            none => none.insert(Spill::create(&self.directory, self.page_size, Owner::Node)?),
         };
-        spill
-            .extend(&std::mem::take(&mut self.in_memory))
-            .map_err(failed)
+        let before = spill.frames.len();
+        let written = spill.extend(&self.in_memory);
+        self.in_memory.drain(..spill.frames.len() - before);
+        written
     }
 
     /// The page numbers of its frames, in order.

@@ -516,6 +516,11 @@ pub fn ended_databases(mut payload: &[u8]) -> Result<Vec<DatabaseId>, PayloadErr
     Ok(ended)
 }
 
+/// Whether a payload creates a database. An act is the first section of its entry.
+pub fn creates_database(mut payload: &[u8]) -> bool {
+    matches!(take_section(&mut payload), Ok((TAG_CREATE_DATABASE, _)))
+}
+
 /// Whether most pages of a payload are patches. Compressing it would then cost more than it saves,
 /// except on a slow link.
 pub fn is_mostly_patches(mut payload: &[u8]) -> bool {

@@ -237,6 +237,9 @@ pub enum Input {
     Stopped,
     /// The state of this node's disk.
     DiskSpace(DiskSpace),
+    /// Whether this node's disk is too full for the files of a new database. It then applies no
+    /// entry that creates one.
+    LacksSpaceForFiles(bool),
     /// The manifest of [`Effect::SaveManifest`] is durable.
     ManifestSaved,
     /// [`Effect::Checkpoint`] is done.

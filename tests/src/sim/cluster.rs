@@ -409,7 +409,8 @@ impl Cluster {
         node.gather(now);
         let ticks = node.clock.ticks(now);
         node.disk.tick(ticks);
-        let inbox = &mut node.running().inbox;
+        self.measure_space(at);
+        let inbox = &mut self.nodes[at].running().inbox;
         if inbox.len() > 1 && self.random.per_mille(200) {
             // Links and clients are read in any order.
             let asked_first = self.random.per_mille(500);

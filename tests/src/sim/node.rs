@@ -60,6 +60,8 @@ pub(crate) struct Process {
     renames_at: Option<u64>,
     /// Requests that were asked and not answered.
     pub(crate) pending: BTreeSet<RequestId>,
+    /// What the replica was last told about the space for new files.
+    pub(super) lacks_space: bool,
 }
 
 impl Process {
@@ -326,6 +328,7 @@ impl Node {
             frames: Vec::new(),
             renames_at: None,
             pending: BTreeSet::new(),
+            lacks_space: false,
         });
         sqlite::install_clock();
         sqlite::set_time(self.clock.julian_day(now));

@@ -32,6 +32,7 @@ kinds! {
     SectorKept "unfinished sectors written at a power loss",
     SectorDropped "unfinished sectors dropped at a power loss",
     SectorGarbled "unfinished sectors garbled at a power loss",
+    NoSpaceForFiles "disks too full for a new database",
     Isolation "nodes cut off",
     Split "partitions in two groups",
     BrokenLink "links cut both ways",

@@ -1,10 +1,11 @@
 //! An operator deletes or replaces a database file on a stopped node, which must notice that.
-//! The same node may also lack space for a snapshot, and then overwrites its files.
+//! The same node may also lack space for a snapshot, and then overwrites its files. Any node may
+//! lack space for a new database.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ringlite_replica::DatabaseId;
+use ringlite_replica::{DatabaseId, Input};
 
 use super::clock::TICK;
 use super::cluster::Cluster;
@@ -20,6 +21,8 @@ const SHORT_LOG_BYTES: u64 = 60_000;
 const WRITES_MAX: usize = 200;
 /// The surveys and their pauses double until they reach 1,000 ticks.
 const DISPUTE_TICKS_MAX: u64 = 6_000;
+/// The nodes take turns in lacking space for new databases, each for this long.
+const FULL_DISK_TICKS: u64 = 150;
 
 /// A database file and its checksums, as they were on some node.
 struct SavedCopy {
@@ -37,6 +40,8 @@ pub(super) struct Mistakes {
     overwriter: Option<usize>,
     /// Whether that node lacks space although the storm is over.
     is_disk_full: bool,
+    /// Whether the seed lets disks become too full for a new database.
+    fills_disks: bool,
     copies: Vec<SavedCopy>,
     /// The databases whose files a node has removed itself before a crash.
     dropped: BTreeSet<(usize, DatabaseId)>,
@@ -55,6 +60,7 @@ impl Mistakes {
             has_repairs: can_repair && is_free,
             overwriter: victim,
             is_disk_full: false,
+            fills_disks: seed % 16 == 13,
             copies: Vec::new(),
             dropped: BTreeSet::new(),
             random,
@@ -63,6 +69,18 @@ impl Mistakes {
 }
 
 impl Cluster {
+    /// Reports to a node whether its disk has space for a new database.
+    pub(super) fn measure_space(&mut self, at: usize) {
+        let has_faults = self.is_stormy && !self.is_orderly && !self.is_steady;
+        let full = self.now / (FULL_DISK_TICKS * TICK) % (self.nodes.len() as u64 + 1);
+        let lacks = self.mistakes.fills_disks && has_faults && full == at as u64;
+        let process = self.nodes[at].running();
+        if std::mem::replace(&mut process.lacks_space, lacks) != lacks {
+            process.inbox.push_back(Input::LacksSpaceForFiles(lacks));
+            self.tally.add(Kind::NoSpaceForFiles, u64::from(lacks));
+        }
+    }
+
     /// Whether a node has no space for a second copy of its databases at the moment. Leaders rarely
     /// last long enough to allow an overwrite, so each such chance is taken.
     pub(super) fn lacks_space_for_snapshot(&mut self, leader: usize, at: usize) -> bool {

@@ -5,6 +5,7 @@ use ringlite_tests::machine;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::scene::integer;
 use ringlite_tests::small_disk::SmallDisk;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::http::status_of;
@@ -148,6 +149,70 @@ fn deleting_data_lets_a_cluster_that_has_filled_its_disks_write_again() {
     }
     site.nodes.assert_identical(DATABASE);
     assert!((0..3).all(|node| site.nodes.stop(node) == Some(0)));
+}
+
+/// A follower of three nodes, whose disk another program has filled until the file is dropped.
+fn follower_with_full_disk(site: &Site) -> (usize, std::fs::File) {
+    site.nodes.assert_identical(DATABASE);
+    let leader = site.nodes.leader().node_status().unwrap().first.leader;
+    let follower = (site.nodes.at(&leader.unwrap().address) + 1) % 3;
+    let ballast = site.nodes.nodes[follower]
+        .data
+        .join("shard-0/reserve-ballast");
+    wait_until("a reserve", || {
+        ballast.metadata().map_err(|it| it.to_string())
+    });
+    std::fs::remove_file(ballast).unwrap();
+    let filler = site.disks[follower].fill(0);
+    wait_until("a warning", || match site.nodes.words(follower) {
+        log if log.contains("nearly full") => Ok(()),
+        log => Err(log),
+    });
+    (follower, filler)
+}
+
+#[test]
+fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
+    let mut site = Site::start(3);
+    let (follower, filler) = follower_with_full_disk(&site);
+    let mut client = site.nodes.leader();
+    client.open("tenant").unwrap();
+    for sql in ["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"] {
+        client.execute(sql, &[]).unwrap();
+    }
+    let wait_for_impairment = |site: &Site| {
+        wait_until("an impairment", || {
+            let members = site.nodes.members();
+            let is_reported = members.iter().any(|it| it["impairment"] == "full_disk");
+            is_reported.then_some(()).ok_or(format!("{members:?}"))
+        });
+    };
+    wait_for_impairment(&site);
+    site.nodes.kill(follower);
+    let rest = site.disks[follower].fill(0);
+    site.nodes.restart(follower);
+    let address = &site.nodes.addresses()[follower];
+    wait_until("a node that has started", || {
+        let status = Client::connect_to(address).and_then(|mut node| node.node_status());
+        status.map_err(|error| error.to_string())
+    });
+    let (path, query) = (
+        "/db/query?database=app&level=none",
+        json!(["SELECT id FROM t"]),
+    );
+    let rows = crate::http::results(address, path, &query);
+    assert_eq!(rows[0]["values"], json!([[1]]));
+    drop((filler, rest));
+    site.nodes.assert_identical("tenant");
+}
+
+#[test]
+fn a_member_with_a_memory_setting_keeps_in_memory_what_it_cannot_spill() {
+    let site = Site::start_with(3, &["--memory", "48MiB"]);
+    let (_, filler) = follower_with_full_disk(&site);
+    site.write("INSERT INTO t (a) VALUES (randomblob(2000000))");
+    site.nodes.assert_identical(DATABASE);
+    drop(filler);
 }
 
 #[test]

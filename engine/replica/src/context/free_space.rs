@@ -1,9 +1,9 @@
 //! Queries about the free space on the members' disks.
 
-use ringlite_raft::{FormatLevel, Input as ToRaft, LogIndex, NodeId};
+use ringlite_raft::{EntryKind, FormatLevel, Input as ToRaft, LogIndex, NodeId};
 
 use super::Context;
-use crate::{DiskSpace, Error};
+use crate::{DiskSpace, Error, payload};
 
 impl Context {
     /// See [`DiskSpace::log_budget_bytes`].
@@ -86,6 +86,25 @@ impl Context {
                 ),
             )),
             _ => Ok(()),
+        }
+    }
+
+    /// Whether the next committed entry cannot be applied until there is space for its files.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.lacks_space_for_files
+            && !self.serving
+            && self.applied < self.raft.commit()
+            && self.raft.entry(self.applied.next()).is_some_and(|entry| {
+                entry.kind == EntryKind::Data && payload::creates_database(&entry.payload)
+            })
+    }
+
+    /// The commit index up to which the next start may replay the log. A replay cannot wait for
+    /// space, so it must not reach an entry that may have to.
+    pub(crate) fn replayable_commit(&self) -> LogIndex {
+        match self.lacks_space_for_files && !self.serving {
+            true => self.applied,
+            false => self.raft.commit(),
         }
     }
 

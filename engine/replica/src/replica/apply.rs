@@ -66,7 +66,7 @@ impl Replica {
             (false, true) => return,
             (false, false) => self.context.config.part_bytes,
         };
-        while self.context.applied < up_to {
+        while self.context.applied < up_to && !self.context.waits_for_space() {
             if bytes_left == 0 {
                 self.applies_later = true;
                 return;
@@ -82,6 +82,11 @@ impl Replica {
     pub(crate) fn set_writers_busy(&mut self, are_busy: bool) {
         self.databases.note_writers_busy(are_busy);
         self.applies_later |= !are_busy && !self.context.serving;
+    }
+
+    pub(super) fn set_lacks_space_for_files(&mut self, lacks: bool) {
+        self.applies_later |= self.context.waits_for_space() && !lacks;
+        self.context.lacks_space_for_files = lacks;
     }
 
     /// Returns the size of the entry and its pages.

@@ -80,7 +80,7 @@ impl Replica {
 fn own_impairment(context: &Context, catalogue: &Catalogue) -> Option<Impairment> {
     let raft = context.raft.status();
     // A log without space does not complete its writes either.
-    if context.disk_space == DiskSpace::Exhausted {
+    if context.disk_space == DiskSpace::Exhausted || context.waits_for_space() {
         Some(Impairment::FullDisk)
     } else if raft.disk_stalled {
         Some(Impairment::HangingDisk)

@@ -176,6 +176,7 @@ impl Replica {
                 self.flush();
             }
             Input::DiskSpace(space) => self.context.disk_measured(space),
+            Input::LacksSpaceForFiles(lacks) => self.set_lacks_space_for_files(lacks),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             other => self.step_databases(other),
         }
@@ -325,7 +326,7 @@ impl Replica {
             .request_read_index(&mut self.context, &self.members.levels);
         self.forward_reads(unserved);
         let effects = self.context.raft.take_effects();
-        let mut commits = commits_to_record(&effects, self.context.raft.commit());
+        let mut commits = commits_to_record(&effects, self.context.replayable_commit());
         let follows = !self.leading && self.context.raft.role() == Role::Follower;
         self.applies_later |= follows && appends_entries(&effects);
         let applied = self.context.applied;

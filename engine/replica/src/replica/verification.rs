@@ -167,7 +167,8 @@ impl Replica {
                 .set_checked(outvoted, status, self.context.applied);
             self.context.raft.step(ToRaft::Resign);
         }
-        let is_unfit = self.databases.catalogue.has_wrong_file() && !mutation!(WrongFileLeads);
+        let is_unfit = self.databases.catalogue.has_wrong_file() && !mutation!(WrongFileLeads)
+            || self.context.waits_for_space();
         self.context.raft.step(ToRaft::Unfit(is_unfit));
         self.serve_if_ready();
     }
@@ -179,17 +180,30 @@ impl Replica {
             return;
         }
         let (raft, catalogue) = (self.context.raft.status(), &self.databases.catalogue);
-        if !raft.serving
-            || self.context.applied < raft.commit
-            || raft.transferring_to.is_some()
-            || catalogue.has_scheduled_checks()
-        {
+        if !raft.serving || raft.transferring_to.is_some() {
+            return;
+        }
+        if self.context.waits_for_space() {
+            return self.step_aside();
+        }
+        if self.context.applied < raft.commit || catalogue.has_scheduled_checks() {
             return;
         }
         if !catalogue.has_wrong_file() || mutation!(WrongFileLeads) {
             self.start_serving();
         } else if self.context.applied == raft.last {
             self.lead_with_wrong_files();
+        }
+    }
+
+    /// Lets another voter lead, if there is one that could serve.
+    fn step_aside(&mut self) {
+        let context = &mut self.context;
+        if let Some(to) = self.members.best_successor(context) {
+            // If that is not possible now, the next tick tries again.
+            let _ = context.raft.transfer(Some(to));
+        } else if self.members.has_voter_with_files(context) {
+            context.raft.step(ToRaft::Resign);
         }
     }
 
@@ -202,13 +216,7 @@ impl Replica {
             return;
         }
         if !context.is_sole_voter() {
-            if let Some(to) = self.members.best_successor(context) {
-                // If that is not possible now, the next tick tries again.
-                let _ = context.raft.transfer(Some(to));
-            } else if self.members.has_voter_with_files(context) {
-                context.raft.step(ToRaft::Resign);
-            }
-            return;
+            return self.step_aside();
         }
         let has_standby = context.has_other_copies();
         let files = catalogue.wrong_files();

@@ -14,6 +14,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use ringlite_node::server::http::discard_input;
 use ringlite_runtime::executor::{self, Sleep};
 use ringlite_runtime::tls::{Detached, Stream};
+use ringlite_sql::memory::Charge;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;
 
@@ -30,6 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
 /// An idle connection keeps this much of each buffer.
 const IDLE_BUFFER_BYTES: usize = 2 << 10;
+/// The charge of a connection covers an unfinished head of up to this size.
+const UNCHARGED_HEAD_BYTES_MAX: usize = 2 << 10;
 /// How long a rejected client may continue to send before the connection is reset.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often a closing connection checks whether its last response has arrived.
@@ -62,6 +65,8 @@ struct State {
     /// What hyper has been passed of the current request, if that can still move.
     recorded: Vec<u8>,
     is_recording: bool,
+    /// Counts the buffers of a large head whose end has not arrived.
+    head_charge: Option<Charge>,
     /// Expires no later than the timeout of the current or next head.
     head_timer: Sleep,
     io: Io,
@@ -87,6 +92,7 @@ impl ClientSocket {
             phase: Phase::Head(Instant::now()),
             recorded: Vec::new(),
             is_recording: true,
+            head_charge: None,
             head_timer: executor::sleep(HEAD_TIME_MAX),
             io: Io::new(stream, Vec::new()),
             framing: Framing::default(),
@@ -168,7 +174,7 @@ impl ClientSocket {
     /// `body_bytes` is `None` for a chunked body.
     pub(super) fn begin_request(&self, body_bytes: Option<u64>) -> Option<u64> {
         let state = &mut *self.0.borrow_mut();
-        state.phase = Phase::Request;
+        (state.phase, state.head_charge) = (Phase::Request, None);
         state.framing.begin_body(body_bytes);
         body_bytes.map(|bytes| bytes.saturating_add(state.recorded.len() as u64))
     }
@@ -270,6 +276,16 @@ impl ClientSocket {
 }
 
 impl State {
+    /// Fails if the node has no memory to wait for the rest of the head. hyper has a copy of it.
+    fn charge_unfinished_head(&mut self) -> Result<()> {
+        if matches!(self.phase, Phase::Head(_)) && self.recorded.len() > UNCHARGED_HEAD_BYTES_MAX {
+            self.head_charge = None;
+            let charge = Charge::for_buffers(2 * self.recorded.capacity());
+            self.head_charge = Some(charge.map_err(|_| ErrorKind::OutOfMemory)?);
+        }
+        Ok(())
+    }
+
     fn poll_next_check(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let timer = (self.next_check).get_or_insert_with(|| executor::sleep(CHECK_INTERVAL));
         ready!(Pin::new(timer).poll(context));
@@ -326,9 +342,13 @@ impl Read for &ClientSocket {
             count
         };
         if state.unread.is_empty() {
-            return state.io.poll_receive(context, usize::MAX, |received| {
+            let polled = state.io.poll_receive(context, usize::MAX, |received| {
                 state.unread.extend_from_slice(&received[pass(received)..]);
             });
+            if polled.is_pending() {
+                state.charge_unfinished_head()?;
+            }
+            return polled;
         }
         state.unread_from += pass(&state.unread[state.unread_from..]);
         if state.unread_from == state.unread.len() {

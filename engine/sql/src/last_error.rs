@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_int};
 
 use ringlite_replica::Error;
-use ringlite_vfs::Refusal;
+use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database, Refusal};
 use rusqlite::{Connection, ffi};
 
 use super::limits::{heap_bytes_of_others, heap_limit};
@@ -30,6 +30,10 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
             IMMEDIATE"
             .into(),
         ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => out_of_memory(connection),
+        ffi::SQLITE_IOERR_READ => (schemas(connection).iter())
+            .filter_map(|it| ringlite_vfs::schema_database(connection, it.to_str().ok()?))
+            .find_map(|database| gone_file(&database))
+            .unwrap_or(message),
         ffi::SQLITE_FULL => match rejection(connection) {
             None => message,
             Some(Refusal::Stopped) => return Error::interrupted(),
@@ -63,6 +67,17 @@ fn out_of_memory(connection: &Connection) -> String {
     } else {
         EXCEEDS.into()
     }
+}
+
+/// The message for a database with a file that is out of reach, if it has one.
+pub(super) fn gone_file(database: &Database) -> Option<String> {
+    let mut suffixes = DATABASE_FILE_SUFFIXES.into_iter();
+    let suffix = suffixes.find(|suffix| database.is_file_gone(suffix))?;
+    Some(format!(
+        "the file {}{suffix} was deleted, moved or replaced on this node: move it back, or retry \
+         once the node has fetched it from another member",
+        database.name()
+    ))
 }
 
 /// Why the VFS rejected a write of the transaction, if it did.

@@ -186,6 +186,10 @@ fn a_closed_file_that_all_members_lose_can_be_moved_back() {
     // Its repair shows that the node has considered the other file too.
     std::fs::remove_file(path_of(&nodes, 2, "other")).unwrap();
     wait_for_log(&nodes, 2, "repaired database other", 1);
+    let mut client = nodes.leader();
+    let read = (client.open("app")).and_then(|()| client.query("SELECT * FROM t", &[]));
+    let error = read.unwrap_err().to_string();
+    assert!(error.contains("the file app was deleted"), "{error}");
     for (path, aside) in [0, 1, 2].map(places) {
         assert!(!path.exists());
         std::fs::rename(aside, path).unwrap();

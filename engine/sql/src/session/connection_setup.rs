@@ -58,9 +58,10 @@ pub(super) fn cannot_open(database: &Database, error: &(dyn StdError + 'static))
             message: crate::memory::NO_ROOM_FOR_SESSION.into(),
         };
     }
+    let cause = crate::last_error::gone_file(database).unwrap_or_else(|| error.to_string());
     Error::Sqlite {
         code: ffi::SQLITE_CANTOPEN,
-        message: format!("cannot open database {:?}: {error}", database.name()),
+        message: format!("cannot open database {:?}: {cause}", database.name()),
     }
 }
 

@@ -97,6 +97,8 @@ pub(super) struct Observed {
     pub(super) is_costly: bool,
     /// It creates a view.
     pub(super) creates_view: bool,
+    /// It adds to what only its connection has: a temporary object or row, or an attachment.
+    pub(super) grows_connection: bool,
     /// It switches `auto_vacuum` on for this schema.
     pub(super) switches_auto_vacuum_on: Option<Box<str>>,
     /// Its kind, if it writes.
@@ -149,6 +151,11 @@ impl Observed {
             self.modified.add(context.database_name, Permissions::READ);
         }
         let is_temporary = context.database_name == Some("temp");
+        self.grows_connection |= match context.action {
+            AuthAction::Insert { .. } => is_temporary,
+            AuthAction::Attach { .. } => true,
+            _ => false,
+        };
         match context.action {
             AuthAction::Insert { .. } | AuthAction::Update { .. } | AuthAction::Delete { .. } => {
                 self.writes_rows = true;

@@ -11,6 +11,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+pub(crate) use account::is_heap_exceeded;
 pub use account::{
     Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for,
     has_room_for_statement, is_heap_nearly_full, limit_bytes, set_limit,

@@ -91,6 +91,7 @@ pub(super) struct Statement {
     optimizes: bool,
     is_costly: bool,
     creates_view: bool,
+    grows_connection: bool,
     switches_auto_vacuum_on: Option<Box<str>>,
     verb: Verb,
     control: Option<Control>,
@@ -167,6 +168,7 @@ impl Statement {
             optimizes: observed.optimizes,
             is_costly: observed.is_costly,
             creates_view: observed.creates_view,
+            grows_connection: observed.grows_connection,
             switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
             verb: observed.verb,
             control: observed.control,
@@ -362,6 +364,11 @@ impl Statement {
     /// Whether it calls `changes()`, `last_insert_rowid()` or a similar function.
     pub(super) fn reads_counts(&self) -> bool {
         self.reads_counts
+    }
+
+    /// Whether it adds a temporary object or row, or attaches a database.
+    pub(super) fn grows_connection(&self) -> bool {
+        self.grows_connection
     }
 
     /// Whether it sets a PRAGMA, attaches a database or uses a temporary table.

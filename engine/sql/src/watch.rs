@@ -11,7 +11,9 @@ mod slow_query_log;
 mod states;
 pub(super) mod thread_bound;
 
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{
+    AtomicBool, AtomicI32, AtomicIsize, AtomicPtr, AtomicU8, AtomicU64, Ordering,
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -151,6 +153,8 @@ pub(super) struct Watch {
     /// Its place among the runs that need much memory, and whether it has paused for that.
     turn: Mutex<Option<Turn>>,
     awaits_turn: AtomicBool,
+    /// About how much it has allocated while the heap was half full.
+    grown_bytes: AtomicIsize,
     notes: Mutex<Notes>,
     /// Why a collation has failed in the current step. An index may then be out of order.
     failed_comparison: Mutex<Option<String>>,
@@ -198,6 +202,7 @@ impl Watch {
             waiting: Mutex::default(),
             turn: Mutex::default(),
             awaits_turn: AtomicBool::new(false),
+            grown_bytes: AtomicIsize::new(0),
             notes: Mutex::default(),
             failed_comparison: Mutex::default(),
             has_failed_comparison: AtomicBool::new(false),

@@ -366,6 +366,27 @@ fn a_queued_write_waits_while_other_sessions_hold_the_heap() {
 }
 
 #[test]
+fn small_statements_succeed_while_temporary_tables_fill_the_heap() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let (mut holders, mut error) = (Vec::new(), None);
+    while error.is_none() {
+        let mut holder = connect(&nodes.addresses());
+        let create = |number| format!("CREATE TEMP VIEW v{number} AS SELECT '{:5000}'", "");
+        error = (0..20).find_map(|number| holder.execute(&create(number), &[]).err());
+        holders.push(holder);
+    }
+    let error = error.unwrap().to_string();
+    assert!(error.contains("retry later"), "{error}");
+    let post = |path, body| crate::http::results(&nodes.addresses()[0], path, &body);
+    let script = "INSERT INTO t VALUES (1, 1); INSERT INTO t VALUES (2, randomblob(50000))";
+    post("/db/execute?queue&wait&database=app", json!([script]));
+    let rows = connect(&nodes.addresses()).query("SELECT count(*) FROM t", &[]);
+    assert_eq!(rows.unwrap().rows, [[Value::Integer(2)]]);
+    holders[0].execute("DROP VIEW v0", &[]).unwrap();
+}
+
+#[test]
 fn sessions_that_have_dropped_their_temporary_tables_make_room() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = small_node(directory.path());
@@ -394,6 +415,16 @@ fn stored_sql_has_a_common_limit() {
 
 #[test]
 fn slow_uploads_stay_within_the_setting() {
+    assert!(bytes_with_unfinished_requests("\r\n\r\n") < 48 << 20);
+}
+
+#[test]
+fn unfinished_headers_stay_within_the_setting() {
+    assert!(bytes_with_unfinished_requests("") < 48 << 20);
+}
+
+/// The memory of a node whose clients have each sent a large header, and then `end`.
+fn bytes_with_unfinished_requests(end: &str) -> u64 {
     process::allow_descriptors();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = small_node(directory.path());
@@ -402,7 +433,7 @@ fn slow_uploads_stay_within_the_setting() {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         let request = format!(
             "POST /db/query HTTP/1.1\r\nHost: {address}\r\nContent-Length: 30000\r\n\
-             Cookie: {}\r\n\r\n",
+             Cookie: {}{end}",
             "x".repeat(50_000)
         );
         drop(std::io::Write::write_all(&mut stream, request.as_bytes()));
@@ -410,7 +441,7 @@ fn slow_uploads_stay_within_the_setting() {
         stream
     };
     let _uploads = Vec::from_iter((0..600).map(begin));
-    assert!(anonymous_bytes(nodes.process_of(0)) < 48 << 20);
+    anonymous_bytes(nodes.process_of(0))
 }
 
 #[test]

@@ -131,6 +131,11 @@ pub fn is_heap_nearly_full() -> bool {
     limits::heap_bytes() > limits::heap_limit() / 4 * 3
 }
 
+/// Whether SQLite's heap exceeds its limit, which only small statements can make it do.
+pub(crate) fn is_heap_exceeded() -> bool {
+    limits::heap_bytes() > limits::heap_limit()
+}
+
 /// Whether clients may prepare a further statement that takes `bytes`.
 pub fn has_room_for_statement(bytes: usize) -> bool {
     let bytes = Consumer::PreparedStatements.bytes() + bytes;

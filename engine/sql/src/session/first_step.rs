@@ -9,6 +9,7 @@ use super::marks::Marks;
 use super::{SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild};
 use crate::access::Access;
 use crate::authorizer;
+use crate::memory::{HEAP_IN_USE, is_heap_exceeded};
 use crate::statement::{Control, Special, Statement, Step};
 use crate::subject::Subject;
 use crate::watch::RunLimits;
@@ -44,6 +45,11 @@ impl SqlSession {
         }
         if statement.creates_view() && count_views(&self.connection)? >= VIEWS_MAX {
             return Err(Stop::Failed(too_many_views()));
+        }
+        // The memory beyond the limit is for statements that return it.
+        if statement.grows_connection() && is_heap_exceeded() {
+            let (code, message) = (ffi::SQLITE_NOMEM, HEAP_IN_USE.into());
+            return Err(Stop::Failed(Error::Sqlite { code, message }));
         }
         Ok(())
     }

@@ -6,7 +6,8 @@
 //! series of small ones checks the clock.
 //!
 //! With a memory setting the hooks also enforce the heap limit. SQLite would fail an allocation
-//! before it calls them, although the run could wait for others to free their memory.
+//! before it calls them, although the run could wait for others to free their memory. A small run
+//! may exceed the limit a little, so that it does not fail because of others.
 //!
 //! The hooks wrap SQLite's existing allocator. They depend on SQLite's internals, and are installed
 //! only for the versions in [`AUDITED_SOURCES`]. They also can be installed only before SQLite is
@@ -46,6 +47,8 @@ const AUDITED_SOURCES: [&CStr; 1] = [
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 /// While the heap is half full, a run that has grown by this much counts as large.
 const GROWN_BYTES_MAX: isize = 64 << 10;
+/// Runs that are below the limit divided by this may exceed it, together by twice that amount.
+const SMALL_RUN_DIVISOR: isize = 16;
 
 /// SQLite's static mutexes, except that of its allocator.
 const OTHER_MUTEXES: [c_int; 8] = [
@@ -233,6 +236,10 @@ fn before_allocating(bytes: c_int, growth: c_int) -> bool {
         return !watch.must_stop();
     }
     let (pauses, growth) = (watch.should_pause_before(bytes), growth.max(0));
+    if is_growing {
+        let counted = GROWN_BYTES_MAX.max(growth as isize);
+        watch.grown_bytes.fetch_add(counted, Ordering::Relaxed);
+    }
     let waits = watch.needs_turn(used_bytes() as usize, growth as usize, is_growing);
     if !(pauses || waits) || !holds_no_other_mutex() {
         return true;
@@ -297,8 +304,7 @@ fn counted(
     allocate: impl FnOnce() -> *mut c_void,
 ) -> *mut c_void {
     let growth = bytes - old_bytes;
-    let free_bytes = || LIMIT_BYTES.load(Ordering::Relaxed) - used_bytes();
-    if !before_allocating(bytes, growth) || growth as isize > free_bytes().max(0) {
+    if !before_allocating(bytes, growth) || !fits(growth as isize) {
         return std::ptr::null_mut();
     }
     let block = allocate();
@@ -308,6 +314,20 @@ fn counted(
         USED_BYTES.fetch_add(growth as isize, Ordering::Relaxed);
     }
     block
+}
+
+/// Whether the heap may grow by this much.
+fn fits(growth: isize) -> bool {
+    /// Not inlined, like [`watch_to_consult`].
+    #[inline(never)]
+    fn grown_bytes() -> isize {
+        // SAFETY: as in `watch_to_consult`.
+        let watch = unsafe { RUNNING.get().as_ref() };
+        watch.map_or(0, |it| it.grown_bytes.load(Ordering::Relaxed))
+    }
+    let limit = LIMIT_BYTES.load(Ordering::Relaxed);
+    let (excess, small) = (used_bytes() + growth - limit, limit / SMALL_RUN_DIVISOR);
+    excess <= 0 || growth <= 0 || excess <= 2 * small && growth.max(grown_bytes()) <= small
 }
 
 fn used_bytes() -> isize {

@@ -51,6 +51,7 @@ impl Watch {
     pub(crate) fn end_turn(&self) {
         if enforced_limit().is_some() {
             self.turn().take();
+            self.grown_bytes.store(0, Ordering::Relaxed);
         }
     }
 

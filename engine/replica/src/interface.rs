@@ -237,9 +237,9 @@ pub enum Input {
     Stopped,
     /// The state of this node's disk.
     DiskSpace(DiskSpace),
-    /// Whether this node's disk is too full for the files of a new database. It then applies no
-    /// entry that creates one.
-    LacksSpaceForFiles(bool),
+    /// This node's disk has space for so many new databases. Once it has created them, it waits
+    /// before the next entry that creates one.
+    SpaceForDatabases(u64),
     /// The manifest of [`Effect::SaveManifest`] is durable.
     ManifestSaved,
     /// [`Effect::Checkpoint`] is done.

@@ -76,7 +76,8 @@ impl Cluster {
         let lacks = self.mistakes.fills_disks && has_faults && full == at as u64;
         let process = self.nodes[at].running();
         if std::mem::replace(&mut process.lacks_space, lacks) != lacks {
-            process.inbox.push_back(Input::LacksSpaceForFiles(lacks));
+            let count = if lacks { 0 } else { u64::MAX };
+            process.inbox.push_back(Input::SpaceForDatabases(count));
             self.tally.add(Kind::NoSpaceForFiles, u64::from(lacks));
         }
     }

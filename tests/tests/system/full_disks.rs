@@ -175,19 +175,16 @@ fn follower_with_full_disk(site: &Site) -> (usize, std::fs::File) {
 fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
     let mut site = Site::start(3);
     let (follower, filler) = follower_with_full_disk(&site);
-    let mut client = site.nodes.leader();
-    client.open("tenant").unwrap();
-    for sql in ["CREATE TABLE t (a)", "INSERT INTO t VALUES (1)"] {
-        client.execute(sql, &[]).unwrap();
+    for number in 0..100 {
+        let mut client = site.nodes.leader();
+        client.open(&format!("tenant-{number}")).unwrap();
+        client.execute("CREATE TABLE t (a)", &[]).unwrap();
     }
-    let wait_for_impairment = |site: &Site| {
-        wait_until("an impairment", || {
-            let members = site.nodes.members();
-            let is_reported = members.iter().any(|it| it["impairment"] == "full_disk");
-            is_reported.then_some(()).ok_or(format!("{members:?}"))
-        });
-    };
-    wait_for_impairment(&site);
+    wait_until("an impairment", || {
+        let members = site.nodes.members();
+        let is_reported = members.iter().any(|it| it["impairment"] == "full_disk");
+        is_reported.then_some(()).ok_or(format!("{members:?}"))
+    });
     site.nodes.kill(follower);
     let rest = site.disks[follower].fill(0);
     site.nodes.restart(follower);
@@ -202,8 +199,16 @@ fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
     );
     let rows = crate::http::results(address, path, &query);
     assert_eq!(rows[0]["values"], json!([[1]]));
+    // That is enough for only some of them.
+    let length = filler.metadata().unwrap().len();
+    filler.set_len(length - (600 << 10)).unwrap();
+    let first = site.nodes.nodes[follower]
+        .data
+        .join("shard-0/databases/tenant-0");
+    wait_until("a file", || first.metadata().map_err(|it| it.to_string()));
+    std::thread::sleep(std::time::Duration::from_millis(500));
     drop((filler, rest));
-    site.nodes.assert_identical("tenant");
+    site.nodes.assert_identical("tenant-99");
 }
 
 #[test]

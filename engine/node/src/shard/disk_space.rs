@@ -12,9 +12,9 @@ use super::replica_handle::ReplicaHandle;
 
 /// A disk is nearly full with this much free space, or a twentieth of a smaller disk.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// No database is created with less free space. Its files take up to 68 KiB, and other writes may
-/// take space before the next measurement.
-const NEW_FILES_BYTES: u64 = 256 << 10;
+/// The free space that is required for each new database. Its files take up to 68 KiB, and other
+/// writes may take space before the next measurement.
+const NEW_DATABASE_BYTES: u64 = 256 << 10;
 
 /// Monitors a shard's disk, and remembers its last reports so that only changes are logged.
 pub(super) struct DiskMonitor {
@@ -68,7 +68,7 @@ impl DiskMonitor {
             false => DiskSpace::Free(free_bytes - reserve_bytes),
         };
         self.replica.step(Input::DiskSpace(space));
-        (self.replica).step(Input::LacksSpaceForFiles(free_bytes < NEW_FILES_BYTES));
+        (self.replica).step(Input::SpaceForDatabases(free_bytes / NEW_DATABASE_BYTES));
         self.log
             .set_budget(space.log_budget_bytes(self.place.count));
         self.is_nearly_full.set(is_full);

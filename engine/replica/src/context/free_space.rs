@@ -91,7 +91,7 @@ impl Context {
 
     /// Whether the next committed entry cannot be applied until there is space for its files.
     pub(crate) fn waits_for_space(&self) -> bool {
-        self.lacks_space_for_files
+        self.space_for_databases == 0
             && !self.serving
             && self.applied < self.raft.commit()
             && self.raft.entry(self.applied.next()).is_some_and(|entry| {
@@ -102,7 +102,7 @@ impl Context {
     /// The commit index up to which the next start may replay the log. A replay cannot wait for
     /// space, so it must not reach an entry that may have to.
     pub(crate) fn replayable_commit(&self) -> LogIndex {
-        match self.lacks_space_for_files && !self.serving {
+        match (self.space_for_databases == 0 || !self.disk_space.is_free()) && !self.serving {
             true => self.applied,
             false => self.raft.commit(),
         }

@@ -32,8 +32,8 @@ pub(crate) struct Context {
     pub(crate) is_flushing: bool,
     /// The state of this node's disk.
     pub(crate) disk_space: DiskSpace,
-    /// See [`Input::LacksSpaceForFiles`](crate::Input::LacksSpaceForFiles).
-    pub(crate) lacks_space_for_files: bool,
+    /// What is left of the last [`Input::SpaceForDatabases`](crate::Input::SpaceForDatabases).
+    pub(crate) space_for_databases: u64,
     /// The effects that the runtime has yet to perform, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -51,7 +51,7 @@ impl Context {
             impaired_leader: None,
             is_flushing: false,
             disk_space: DiskSpace::default(),
-            lacks_space_for_files: false,
+            space_for_databases: u64::MAX,
             effects: VecDeque::new(),
         }
     }

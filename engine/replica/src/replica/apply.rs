@@ -84,9 +84,9 @@ impl Replica {
         self.applies_later |= !are_busy && !self.context.serving;
     }
 
-    pub(super) fn set_lacks_space_for_files(&mut self, lacks: bool) {
-        self.applies_later |= self.context.waits_for_space() && !lacks;
-        self.context.lacks_space_for_files = lacks;
+    pub(super) fn set_space_for_databases(&mut self, count: u64) {
+        self.applies_later |= self.context.waits_for_space() && count > 0;
+        self.context.space_for_databases = count;
     }
 
     /// Returns the size of the entry and its pages.
@@ -184,6 +184,8 @@ impl Replica {
     fn perform_act(&mut self, index: LogIndex, act: DatabaseAct) {
         match act {
             DatabaseAct::Create { name, page_size } => {
+                let space = &mut self.context.space_for_databases;
+                *space = space.saturating_sub(1);
                 self.databases.catalogue.create_database(
                     &mut self.context,
                     DatabaseId(index),

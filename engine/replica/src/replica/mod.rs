@@ -176,7 +176,7 @@ impl Replica {
                 self.flush();
             }
             Input::DiskSpace(space) => self.context.disk_measured(space),
-            Input::LacksSpaceForFiles(lacks) => self.set_lacks_space_for_files(lacks),
+            Input::SpaceForDatabases(count) => self.set_space_for_databases(count),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             other => self.step_databases(other),
         }

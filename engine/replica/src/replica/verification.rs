@@ -184,7 +184,7 @@ impl Replica {
             return;
         }
         if self.context.waits_for_space() {
-            return self.step_aside();
+            return self.lead_without_space();
         }
         if self.context.applied < raft.commit || catalogue.has_scheduled_checks() {
             return;
@@ -196,14 +196,14 @@ impl Replica {
         }
     }
 
-    /// Lets another voter lead, if there is one that could serve.
-    fn step_aside(&mut self) {
-        let context = &mut self.context;
-        if let Some(to) = self.members.best_successor(context) {
+    /// Transfers leadership to a voter with space. Without one it tries to create the database,
+    /// since only a serving leader lets clients free space. The files may well exist already.
+    fn lead_without_space(&mut self) {
+        if let Some(to) = self.members.best_successor(&self.context) {
             // If that is not possible now, the next tick tries again.
-            let _ = context.raft.transfer(Some(to));
-        } else if self.members.has_voter_with_files(context) {
-            context.raft.step(ToRaft::Resign);
+            let _ = self.context.raft.transfer(Some(to));
+        } else if self.members.following.has_settled(&self.context) {
+            self.set_space_for_databases(1);
         }
     }
 
@@ -216,7 +216,13 @@ impl Replica {
             return;
         }
         if !context.is_sole_voter() {
-            return self.step_aside();
+            if let Some(to) = self.members.best_successor(context) {
+                // If that is not possible now, the next tick tries again.
+                let _ = context.raft.transfer(Some(to));
+            } else if self.members.has_voter_with_files(context) {
+                context.raft.step(ToRaft::Resign);
+            }
+            return;
         }
         let has_standby = context.has_other_copies();
         let files = catalogue.wrong_files();

@@ -94,6 +94,7 @@ struct Queued {
     is_text: bool,
     idempotency_key: Option<HeaderValue>,
     can_merge: bool,
+    queued_at: Instant,
     /// Gets the response to a failed `wait`.
     waiter: Option<flume::Sender<Result<(), Response>>>,
     /// A loss that happened while this write was queued.
@@ -196,6 +197,7 @@ async fn admit(
         },
         statement_count: parsed.statements.len(),
         is_text,
+        queued_at: Instant::now(),
         can_merge: !is_text
             && idempotency_key.is_none()
             && parameters.time_max().is_none()

@@ -25,6 +25,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const RETRY_FOR_MEMORY_AFTER: Duration = Duration::from_millis(250);
 /// How long a write waits for memory that it may not need, or that may never suffice.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long it waits while other sessions hold much of the heap. Later writes wait behind it.
+const HEAP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 400;
 const UNKNOWN_CAUSE: &str = "the leader failed or a statement timed out";
@@ -178,7 +180,8 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
     let (request, began) = (Forwardable { parts, body }, Instant::now());
     // It could not be retried, since it may commit in parts.
-    while !write.can_merge && memory::is_heap_nearly_full() && began.elapsed() < MEMORY_WAIT_MAX {
+    let may_wait = || write.queued_at.elapsed() < MEMORY_WAIT_MAX;
+    while !write.can_merge && memory::is_heap_nearly_full() && may_wait() {
         executor::sleep(RETRY_AFTER).await;
     }
     loop {
@@ -205,7 +208,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
 
 fn lacks_memory_for_now(message: &str, began: Instant) -> bool {
     message.ends_with(HEAP_PARTLY_IN_USE) && began.elapsed() < MEMORY_WAIT_MAX
-        || message.ends_with(HEAP_IN_USE)
+        || message.ends_with(HEAP_IN_USE) && began.elapsed() < HEAP_WAIT_MAX
         || message.ends_with(NO_ROOM_FOR_SESSION)
 }
 

@@ -353,8 +353,10 @@ impl Clients {
 
     /// Releases the replies that wait for entries up to `up_to`.
     pub(crate) fn release_committed(&mut self, context: &mut Context, up_to: LogIndex) {
-        let waiting = self.gate.by_commit.split_off(&(up_to.next(), 0));
-        for held in std::mem::replace(&mut self.gate.by_commit, waiting).into_values() {
+        while let Some(first) = self.gate.by_commit.first_entry()
+            && first.key().0 <= up_to
+        {
+            let held = first.remove();
             self.release(context, held);
         }
     }

@@ -102,6 +102,8 @@ unsafe impl Send for Region {}
 /// The epoll backend of one executor.
 pub(super) struct Epoll {
     epoll: OwnedFd,
+    /// The empty buffer for the next wait.
+    events: Cell<Vec<epoll::Event>>,
     watches: RefCell<BTreeMap<u64, (OwnedFd, Watch)>>,
     transfers: RefCell<BTreeMap<u64, Rc<Transfer>>>,
     /// The last number given to a watch or a transfer.
@@ -121,6 +123,7 @@ impl Epoll {
         epoll::add(&epoll, &eventfd, EventData::new_u64(EVENTFD_NUMBER), flags)?;
         Ok(Self {
             epoll,
+            events: Cell::default(),
             watches: RefCell::default(),
             transfers: RefCell::default(),
             begun: Cell::new(0),
@@ -142,14 +145,16 @@ impl Epoll {
     /// Waits up to `time` for events, and processes them. `None` waits without a limit.
     fn take(&self, time: Option<Duration>) {
         let time = time.and_then(|time| Timespec::try_from(time).ok());
-        let mut events = Vec::with_capacity(EVENTS_MAX);
+        let mut events = self.events.take();
+        events.reserve(EVENTS_MAX);
         match epoll::wait(&self.epoll, spare_capacity(&mut events), time.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => panic!("epoll has failed: {error}"),
         }
-        for event in events {
+        for event in events.drain(..) {
             self.handle_event(event.data.u64(), event.flags);
         }
+        self.events.set(events);
         for (number, result) in self.ended.take() {
             let ended = self.transfers.borrow_mut().remove(&number);
             ended.into_iter().for_each(|transfer| transfer.end(result));

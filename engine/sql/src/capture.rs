@@ -94,7 +94,7 @@ impl Recorder {
         });
         link.replace(Rc::downgrade(&recorder));
         #[cfg(capture)]
-        hook::install(connection, &link);
+        hook::install(connection, &link)?;
         // A DELETE without WHERE that was compiled before the hook reports no rows. Switching any
         // flag makes SQLite compile all statements again.
         let flag = DbConfig::SQLITE_DBCONFIG_TRIGGER_EQP;

@@ -2,6 +2,7 @@
 //! and cannot be interrupted, so strings of a few megabytes could occupy a core for hours.
 
 mod random_blob;
+pub(crate) mod zero_blob;
 
 use std::ffi::{CStr, c_int};
 
@@ -13,12 +14,13 @@ use super::limits::TRIMMED_BYTES_MAX;
 use super::watch::allocations::before_processing;
 
 /// The SQL name, the number of arguments and the implementation of each function.
-static FUNCTIONS: [(&CStr, c_int, Callback); 5] = [
+static FUNCTIONS: [(&CStr, c_int, Callback); 6] = [
     (c"instr", 2, instr),
     (c"replace", 3, replace),
     (c"ltrim", 2, trim::<true, false>),
     (c"rtrim", 2, trim::<false, true>),
     (c"trim", 2, trim::<true, true>),
+    (c"zeroblob", 1, zero_blob::zero_blob),
 ];
 
 type Value = ffi::sqlite3_value;

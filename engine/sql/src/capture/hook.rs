@@ -10,6 +10,7 @@ use rusqlite::{Connection, ffi};
 use super::Recorder;
 use super::transaction_table::Link;
 use crate::changes::tables::{Layout, StoredColumn, log_error};
+use crate::text_functions::zero_blob::HAS_HOOK;
 
 type Hook = unsafe extern "C" fn(*mut c_void, *mut ffi::sqlite3, c_int, Name, Name, i64, i64);
 type Name = *const c_char;
@@ -42,10 +43,17 @@ pub(crate) fn remove(connection: &Connection) {
 }
 
 /// `link` has to be that of the connection's transaction table, which keeps it alive.
-pub(super) fn install(connection: &Connection, link: &Rc<Link>) {
+pub(super) fn install(connection: &Connection, link: &Rc<Link>) -> Result<()> {
     let link = Rc::as_ptr(link).cast_mut().cast();
-    // SAFETY: the connection is open, and holds a reference to the link until it is closed.
-    unsafe { sqlite3_preupdate_hook(connection.handle(), Some(hook), link) };
+    // SAFETY: the connection is open, and holds a reference to the link until it is closed. The
+    // client data is only compared with null.
+    unsafe {
+        match ffi::sqlite3_set_clientdata(connection.handle(), HAS_HOOK.as_ptr(), link, None) {
+            ffi::SQLITE_OK => sqlite3_preupdate_hook(connection.handle(), Some(hook), link),
+            code => return Err(Error::misuse(code, crate::memory::HEAP_IN_USE)),
+        };
+    }
+    Ok(())
 }
 
 unsafe extern "C" fn hook(

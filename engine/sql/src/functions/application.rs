@@ -47,8 +47,12 @@ pub(super) enum Body {
 pub(super) enum Origin {
     /// It may block, and never runs on an event loop.
     Application,
-    /// It runs on the event loop, unless the predicate finds that a call is slow.
-    BuiltIn(Arc<IsSlow>),
+    /// It runs on the event loop, unless a call is slow.
+    BuiltIn {
+        is_slow: Arc<IsSlow>,
+        /// Whether a slow call builds a result that may be much larger than its arguments.
+        expands: bool,
+    },
 }
 
 /// An SQL function or collation of the application, for `NodeBuilder::function`.

@@ -6,25 +6,32 @@ use ringlite_functions::{AGGREGATES, Accumulator, Argument, Error, Limits, Outpu
 use rusqlite::ffi;
 use rusqlite::types::{Value, ValueRef};
 
-use super::super::limits::LENGTH_MAX;
+use super::super::limits::{LENGTH_MAX, heap_limit};
 use super::application::{Aggregate, Function, FunctionError, FunctionResult, Origin};
 
-const LIMITS: Limits = Limits {
-    result_bytes_max: LENGTH_MAX as usize,
-};
+/// The functions whose results can be much larger than their arguments.
+const EXPANDING: [&str; 3] = ["lpad", "repeat", "rpad"];
 
 pub(super) static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(|| {
     let scalars = SCALARS.iter().map(|scalar| Function {
         is_deterministic: scalar.is_deterministic,
-        origin: Origin::BuiltIn(Arc::new(|values| (scalar.is_slow)(&arguments(values)))),
+        origin: Origin::BuiltIn {
+            is_slow: Arc::new(|values| (scalar.is_slow)(&arguments(values))),
+            expands: EXPANDING.contains(&scalar.name),
+        },
         ..Function::scalar(scalar.name, scalar.arguments, |values| {
-            (scalar.call)(&arguments(values), &LIMITS)
+            // SQLite copies the result into its heap.
+            let result_bytes_max = heap_limit().min(LENGTH_MAX as usize);
+            (scalar.call)(&arguments(values), &Limits { result_bytes_max })
                 .map(value)
                 .map_err(|error| failure(scalar.name, error))
         })
     });
     let aggregates = AGGREGATES.iter().map(|aggregate| Function {
-        origin: Origin::BuiltIn(Arc::new(|_| false)),
+        origin: Origin::BuiltIn {
+            is_slow: Arc::new(|_| false),
+            expands: false,
+        },
         ..Function::aggregate(aggregate.name, aggregate.arguments, || {
             Group(aggregate.name, (aggregate.start)())
         })
@@ -73,6 +80,9 @@ fn value(output: Output) -> Value {
 
 fn failure(name: &str, error: Error) -> FunctionError {
     match error {
+        Error::TooBig if heap_limit() < LENGTH_MAX as usize => {
+            ffi::Error::new(ffi::SQLITE_NOMEM).into()
+        }
         Error::TooBig => ffi::Error::new(ffi::SQLITE_TOOBIG).into(),
         Error::Invalid(message) => format!("{name}: {message}").into(),
     }

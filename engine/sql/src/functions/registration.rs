@@ -37,7 +37,7 @@ impl Function {
     ) -> rusqlite::Result<()> {
         let mut flags = FunctionFlags::SQLITE_UTF8;
         flags.set(FunctionFlags::SQLITE_DETERMINISTIC, self.is_deterministic);
-        let is_built_in = matches!(self.origin, Origin::BuiltIn(_));
+        let is_built_in = matches!(self.origin, Origin::BuiltIn { .. });
         flags.set(FunctionFlags::SQLITE_INNOCUOUS, is_built_in);
         let caller = Caller {
             origin: self.origin.clone(),
@@ -80,13 +80,16 @@ impl Caller {
     ) -> rusqlite::Result<T> {
         let result = match (&self.watch, &self.origin) {
             (None, _) => body(),
-            (Some(watch), Origin::BuiltIn(is_slow)) if !is_slow(arguments) => {
+            (Some(watch), Origin::BuiltIn { is_slow, .. }) if !is_slow(arguments) => {
                 let bytes = arguments.iter().filter_map(|value| value.as_bytes().ok());
                 before_processing(bytes.map(<[u8]>::len).sum());
                 body()
             }
             // SQLite counts a call as one instruction, so its own checks can be far apart.
-            (Some(watch), _) if watch.leave_event_loop() && !watch.must_stop() => {
+            (Some(watch), origin) if watch.leave_event_loop() && !watch.must_stop() => {
+                if let Origin::BuiltIn { expands: true, .. } = origin {
+                    watch.take_turn();
+                }
                 watch.call_out(body)
             }
             (Some(_), _) => {

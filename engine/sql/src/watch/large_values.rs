@@ -29,6 +29,13 @@ impl Watch {
         is_short && self.may_pause()
     }
 
+    /// Before the run builds a large value outside SQLite's heap.
+    pub(crate) fn take_turn(&self) {
+        if enforced_limit().is_some() && self.may_pause() {
+            self.await_turn();
+        }
+    }
+
     /// Pauses until the run has its turn, or must stop. It keeps the turn until it ends. The caller
     /// must hold none of SQLite's mutexes.
     pub(super) fn await_turn(&self) {

@@ -13,7 +13,7 @@ use futures_lite::future::block_on;
 use hyper::body::Bytes;
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{BusyReason, Error, rows::RowBatch, rows::Value};
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Reservation, reading_committed};
 use ringlite_syntax::dump::{self, Snapshot};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ffi};
@@ -122,9 +122,8 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run<W: Write>(&self, pages: Pages, mut out: W, finish: impl Fn(&mut W) -> io::Result<()>) {
-        let written = self
-            .write(pages, &mut out)
-            .and_then(|()| Ok(finish(&mut out)?));
+        let written =
+            reading_committed(|| self.write(pages, &mut out)).and_then(|()| Ok(finish(&mut out)?));
         // An error goes out before `out` is dropped, which would append a valid gzip trailer.
         drop(
             self.client

@@ -17,7 +17,7 @@ use ringlite_sql::changes::configuration::Configuration;
 use ringlite_sql::changes::log::ChangeLog;
 use ringlite_sql::changes::tables::{self, Captured, log_error, malformed};
 use ringlite_sql::changes::{ChangeBatch, ChangeCursor, codec};
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Reservation, reading_committed};
 use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
@@ -194,7 +194,8 @@ impl WatchedDatabase {
                 let configuration = tables::configuration(&reading, "main")?;
                 let nonce = configuration.ok_or_else(|| self.capture_is_off())?.nonce;
                 let cluster = self.shard.positions().cluster();
-                work(&reading, ChangeCursor::origin(cluster, copy.id(), nonce))
+                let origin = ChangeCursor::origin(cluster, copy.id(), nonce);
+                reading_committed(|| work(&reading, origin))
             },
         );
         // A stop interrupts the read, and the consumer has to continue elsewhere.

@@ -9,6 +9,7 @@ use rusqlite::{Connection, ffi};
 use super::limits::{heap_bytes_of_others, heap_limit};
 use super::memory::{HEAP_IN_USE, HEAP_PARTLY_IN_USE};
 use super::schemas::schemas;
+use super::watch::allocations::take_oversized;
 
 /// The connection's last error, with SQLite's message unless a better one is known.
 pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
@@ -50,13 +51,15 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
     Error::Sqlite { code, message }
 }
 
-/// How much more the statement would have needed is unknown. Its error is never "busy", which would
-/// make clients retry it although SQLite may have rolled back its transaction.
+/// How much more the statement would have needed is often unknown. Its error is never "busy",
+/// which would make clients retry it although SQLite may have rolled back its transaction.
 fn out_of_memory(connection: &Connection) -> String {
     const EXCEEDS: &str =
         "out of memory: the statement exceeds this node's memory limit for SQLite";
     let (others, limit) = (heap_bytes_of_others(connection), heap_limit());
-    if others > limit / 3 {
+    if take_oversized() {
+        EXCEEDS.into()
+    } else if others > limit / 3 {
         HEAP_IN_USE.into()
     } else if others > limit / 16 {
         let (others, limit) = (others.div_ceil(1 << 20), limit >> 20);

@@ -95,9 +95,9 @@ pub(super) fn limit_heap(bytes: usize) {
     allocate_sparingly();
     bound_heap();
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-    // A block that SQLite then rejects is too large even for an empty heap.
+    // SQLite's own limit then leaves room for reading the largest committed row.
     let hard = match allocations::enforce_limit(bytes as usize) {
-        true => bytes.saturating_mul(2),
+        true => bytes.saturating_add(4 * i64::from(LENGTH_MAX)),
         false => bytes,
     };
     // SAFETY: as in `bound_heap`, after which neither limit is 0.

@@ -22,6 +22,8 @@ pub use passwords::PasswordMemory;
 use ringlite_replica::{BusyReason, Error};
 pub use trimming::{count_for_trim, due_trim, set_trim};
 
+pub use crate::watch::allocations::reading_committed;
+
 /// The size of the budget.
 static BUDGET_BYTES: AtomicUsize = AtomicUsize::new(384 << 20);
 /// A reservation above this size is large.

@@ -90,6 +90,10 @@ thread_local! {
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
     /// Bytes allocated and not freed since the run was resumed, while the heap was half full.
     static GROWN: Cell<isize> = const { Cell::new(0) };
+    /// Whether the run has requested a block above the limit since it was resumed.
+    static IS_OVERSIZED: Cell<bool> = const { Cell::new(false) };
+    /// See [`reading_committed`].
+    static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Installs the hooks, unless SQLite is already initialised or is not an audited version.
@@ -173,8 +177,28 @@ pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() ->
     }
     ALLOCATED.set(0);
     GROWN.set(0);
+    IS_OVERSIZED.set(false);
     let _restore = Restore(RUNNING.replace(watch));
     resume()
+}
+
+/// Calls `read` without the limit that the `memory` setting puts on SQLite's heap, since committed
+/// rows must never become unreadable. It must read one row at a time, outside a run.
+pub fn reading_committed<T>(read: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_EXEMPT.set(self.0);
+        }
+    }
+    let _restore = Restore(IS_EXEMPT.replace(true));
+    read()
+}
+
+/// Whether this thread's last allocation failure would also have happened with an empty heap.
+#[inline(never)]
+pub(in super::super) fn take_oversized() -> bool {
+    IS_OVERSIZED.take()
 }
 
 impl Watch {
@@ -304,7 +328,7 @@ fn counted(
     allocate: impl FnOnce() -> *mut c_void,
 ) -> *mut c_void {
     let growth = bytes - old_bytes;
-    if !before_allocating(bytes, growth) || !fits(growth as isize) {
+    if !before_allocating(bytes, growth) || !fits(bytes as isize, growth as isize) {
         return std::ptr::null_mut();
     }
     let block = allocate();
@@ -316,18 +340,25 @@ fn counted(
     block
 }
 
-/// Whether the heap may grow by this much.
-fn fits(growth: isize) -> bool {
-    /// Not inlined, like [`watch_to_consult`].
-    #[inline(never)]
-    fn grown_bytes() -> isize {
-        // SAFETY: as in `watch_to_consult`.
-        let watch = unsafe { RUNNING.get().as_ref() };
-        watch.map_or(0, |it| it.grown_bytes.load(Ordering::Relaxed))
-    }
+/// Whether the heap may grow by `growth` for a block of `bytes`.
+fn fits(bytes: isize, growth: isize) -> bool {
     let limit = LIMIT_BYTES.load(Ordering::Relaxed);
-    let (excess, small) = (used_bytes() + growth - limit, limit / SMALL_RUN_DIVISOR);
-    excess <= 0 || growth <= 0 || excess <= 2 * small && growth.max(grown_bytes()) <= small
+    let excess = used_bytes() + growth - limit;
+    excess <= 0 || growth <= 0 || may_exceed(limit, excess, bytes)
+}
+
+/// Not inlined, like [`watch_to_consult`].
+#[inline(never)]
+fn may_exceed(limit: isize, excess: isize, bytes: isize) -> bool {
+    if IS_EXEMPT.get() {
+        return true;
+    }
+    IS_OVERSIZED.set(bytes > limit);
+    // SAFETY: as in `watch_to_consult`.
+    let watch = unsafe { RUNNING.get().as_ref() };
+    let grown = watch.map_or(0, |it| it.grown_bytes.load(Ordering::Relaxed));
+    let small = limit / SMALL_RUN_DIVISOR;
+    excess <= 2 * small && bytes.max(grown) <= small
 }
 
 fn used_bytes() -> isize {

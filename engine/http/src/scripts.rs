@@ -160,11 +160,11 @@ impl Load<'_> {
     }
 }
 
-/// A full disk and the client's own errors keep their status.
+/// A full disk and the client's own errors keep their status, except the advice to split it.
 fn would_invite_retry(error: &Error, has_run: bool) -> bool {
     match error {
         Error::Sqlite { .. } | Error::Misuse { .. } => match status_of(error) {
-            StatusCode::SERVICE_UNAVAILABLE => has_run,
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::PAYLOAD_TOO_LARGE => has_run,
             status => status == StatusCode::INTERNAL_SERVER_ERROR,
         },
         _ => has_run,

@@ -387,6 +387,43 @@ fn small_statements_succeed_while_temporary_tables_fill_the_heap() {
 }
 
 #[test]
+fn values_beyond_the_heap_fail_and_committed_ones_stay_readable() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let mut client = connect(&nodes.addresses());
+    let mut execute = |sql| client.execute(sql, &[]).map_err(|it| it.to_string());
+    let peak_bytes = process::peak_bytes(nodes.process_of(0));
+    let error = execute("SELECT length(repeat('x', 60000000))").unwrap_err();
+    assert!(error.contains("memory limit"), "{error}");
+    assert!(process::peak_bytes(nodes.process_of(0)) < peak_bytes + (30 << 20));
+    let insert = "INSERT INTO t (data) VALUES (zeroblob(17000000))";
+    execute(insert).unwrap();
+    execute("PRAGMA capture_changes = '*'").unwrap();
+    let error = execute(insert).unwrap_err();
+    assert!(error.contains("memory limit"), "{error}");
+    let path = "/db/backup?fmt=sql&database=app";
+    assert_eq!(crate::http::status_of(&nodes.addresses()[0], path), 200);
+}
+
+#[test]
+fn requests_that_fail_for_memory_report_what_they_have_committed() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = small_node(directory.path());
+    let address = &nodes.addresses()[0];
+    let post = |path, body: String| crate::http::status_of_post(address, path, &body);
+    let write = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000) \
+                 INSERT INTO t SELECT i, hex(zeroblob(1500)) FROM n RETURNING *";
+    let queue = "/db/execute?queue&wait&transaction&database=app";
+    assert_eq!(post(queue, json!([write]).to_string()), 409);
+    let script = format!("DELETE FROM t;\nSELECT '{}';\n", "x".repeat(8_000_000));
+    assert_eq!(post("/db/load?database=app", script), 409);
+    let sql = "DELETE FROM t; INSERT INTO t VALUES (0, randomblob(20000000))";
+    let requests = json!({"requests": [{"type": "sequence", "sql": sql}]});
+    let results = crate::http::results(address, "/hrana/app/v2/pipeline", &requests);
+    assert_eq!(results[0]["error"]["code"], "OUTCOME_UNKNOWN");
+}
+
+#[test]
 fn sessions_that_have_dropped_their_temporary_tables_make_room() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = small_node(directory.path());

@@ -114,6 +114,10 @@ impl Problem {
         }
     }
 
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        &*self.code == "SQLITE_NOMEM"
+    }
+
     /// The error of a script that may have committed a part, which a retry would repeat.
     pub(super) fn after_commit(self) -> Self {
         let retryable = [

@@ -17,7 +17,7 @@ use super::errors::Problem;
 use super::look_ahead::Rest;
 use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
 use super::request::{Condition, Request, Sql, Statement, Step};
-use super::script::{is_unsafe_to_repeat, next_part};
+use super::script::{commits_in_steps, is_unsafe_to_repeat, next_part};
 use super::streams::{Abort, Stream};
 use crate::Http;
 use crate::pacer::Pacer;
@@ -311,6 +311,9 @@ impl<'a> Execution<'a> {
             self.is_last = is_last_request && from == script.len();
             if let Some(Err(problem)) = self.run(chain).await?.pop() {
                 self.note_text_not_run(rest);
+                // Other errors that invite a retry precede a part's first statement.
+                has_committed |=
+                    problem.is_out_of_memory() && commits_in_steps(&script[start..from], was_open);
                 return Ok(Answer::Failed(match has_committed {
                     true => problem.after_commit(),
                     false => problem,

@@ -28,6 +28,11 @@ pub(super) fn is_unsafe_to_repeat(sql: &str, was_in_transaction: bool) -> bool {
         && !statement_starts(sql).all(|it| is_one_of(first_keyword(it), &["PRAGMA"]))
 }
 
+/// Whether a part may have committed a statement before the one that has failed.
+pub(super) fn commits_in_steps(sql: &str, was_in_transaction: bool) -> bool {
+    statement_starts(sql).nth(1).is_some() && is_unsafe_to_repeat(sql, was_in_transaction)
+}
+
 /// The first part from the offset `from`, and the offset of its end.
 pub(super) async fn next_part(
     script: &Arc<str>,

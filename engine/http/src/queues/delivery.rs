@@ -178,7 +178,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     if let Some(key) = &write.idempotency_key {
         parts.headers.insert(queries::IDEMPOTENCY_KEY, key.clone());
     }
-    let (request, began) = (Forwardable { parts, body }, Instant::now());
+    let (request, mut short_since) = (Forwardable { parts, body }, None);
     // It could not be retried, since it may commit in parts.
     let may_wait = || write.queued_at.elapsed() < MEMORY_WAIT_MAX;
     while !write.can_merge && memory::is_heap_nearly_full() && may_wait() {
@@ -197,7 +197,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
             // Only a merged write is known to be one transaction, which has been rolled back.
             Outcome::Lost(Loss::Failed(_, message))
-                if is_merged && lacks_memory_for_now(&message, began) =>
+                if is_merged && lacks_memory_for_now(&message, &mut short_since) =>
             {
                 executor::sleep(RETRY_FOR_MEMORY_AFTER).await;
             }
@@ -206,9 +206,11 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
 }
 
-fn lacks_memory_for_now(message: &str, began: Instant) -> bool {
-    message.ends_with(HEAP_PARTLY_IN_USE) && began.elapsed() < MEMORY_WAIT_MAX
-        || message.ends_with(HEAP_IN_USE) && began.elapsed() < HEAP_WAIT_MAX
+/// `since` is when the write first ran out of memory.
+fn lacks_memory_for_now(message: &str, since: &mut Option<Instant>) -> bool {
+    let mut waited = || since.get_or_insert_with(Instant::now).elapsed();
+    message.ends_with(HEAP_PARTLY_IN_USE) && waited() < MEMORY_WAIT_MAX
+        || message.ends_with(HEAP_IN_USE) && waited() < HEAP_WAIT_MAX
         || message.ends_with(NO_ROOM_FOR_SESSION)
 }
 
@@ -249,6 +251,8 @@ async fn interpret(response: Response, is_transaction: bool) -> Outcome {
     let status = match code {
         CODE_OUTCOME_UNKNOWN => return Outcome::Lost(Loss::Unknown),
         code if code == Error::ResultLost.code() => return Outcome::Done,
+        // It may be valid, and only exceed this node's memory.
+        ffi::SQLITE_TOOBIG => StatusCode::CONFLICT,
         code if queries::is_invalid_statement(code) => return Outcome::Invalid(message),
         code if code & 0xff == ffi::SQLITE_BUSY && is_transaction => return Outcome::NotExecuted,
         ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,

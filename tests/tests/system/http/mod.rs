@@ -88,6 +88,11 @@ pub(crate) fn status_of(address: &str, path: &str) -> u16 {
     ask(address, "GET", path, "").status
 }
 
+/// That of a POST request.
+pub(crate) fn status_of_post(address: &str, path: &str, body: &str) -> u16 {
+    ask(address, "POST", path, body).status
+}
+
 pub(crate) fn json_of(address: &str, path: &str) -> Value {
     ask(address, "GET", path, "").json()
 }

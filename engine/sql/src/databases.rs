@@ -1,5 +1,6 @@
 //! Opens and removes databases, applies pages to them, and reads their past states.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind::NotFound;
 use std::path::Path;
@@ -46,7 +47,7 @@ impl Sql {
                 id,
                 name,
                 page_size,
-            } => return self.create_database(id, &name, page_size).map(Some),
+            } => return self.create_if_needed(id, &name, page_size),
             DatabaseEffect::ComputeDigest {
                 database,
                 at,
@@ -185,6 +186,24 @@ impl Sql {
         })?;
         let database = self.vfs.open(name)?;
         Ok(self.opened(id, database))
+    }
+
+    /// Sets the databases that the entries about to be replayed drop or replace.
+    pub fn set_ended_by_replay(&mut self, ended: BTreeSet<DatabaseId>) {
+        self.ended_by_replay = ended;
+    }
+
+    /// A database that was dropped to free space must not need any when the log is replayed.
+    fn create_if_needed(
+        &mut self,
+        id: DatabaseId,
+        name: &str,
+        page_size: PageSize,
+    ) -> Result<Option<Input>, VfsError> {
+        match self.create_database(id, name, page_size) {
+            Err(error) if error.is_disk_full() && self.ended_by_replay.contains(&id) => Ok(None),
+            created => created.map(Some),
+        }
     }
 
     /// Creates an empty file in the place of a missing one, which a repair then fills.

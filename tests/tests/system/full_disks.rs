@@ -220,6 +220,46 @@ fn a_member_with_a_memory_setting_keeps_in_memory_what_it_cannot_spill() {
     drop(filler);
 }
 
+/// Its log has space for all of these rows, since they compress well.
+#[test]
+fn a_member_with_a_full_disk_falls_behind_instead_of_exceeding_its_memory() {
+    let site = Site::start_with(3, &["--memory", "48MiB"]);
+    let (follower, filler) = follower_with_full_disk(&site);
+    for _ in 0..80 {
+        site.write("INSERT INTO t (a) VALUES (zeroblob(400000))");
+    }
+    let bytes = ringlite_tests::process::anonymous_bytes(site.nodes.process_of(follower));
+    assert!(bytes < 32 << 20, "{bytes}");
+    drop(filler);
+    site.disks[follower].resize(8 * DISK_BYTES);
+    site.nodes.assert_identical(DATABASE);
+}
+
+#[test]
+fn many_databases_with_pending_growth_stay_writable_and_one_can_be_dropped() {
+    let mut site = Site::start(1);
+    site.wait_for_reserve();
+    let execute = |site: &Site, number: usize, sql| {
+        let mut client = site.nodes.leader();
+        client.open(&format!("tenant-{number}")).unwrap();
+        client.execute(sql, &[]).unwrap();
+    };
+    let create = "CREATE TABLE t AS SELECT 0 AS a, randomblob(100000)";
+    (0..40).for_each(|number| execute(&site, number, create));
+    std::fs::remove_file(site.nodes.nodes[0].data.join("shard-0/reserve-ballast")).unwrap();
+    let _filler = site.disks[0].fill(0);
+    wait_until("a failed checkpoint", || match site.nodes.words(0) {
+        log if log.contains("commits stay in memory") => Ok(()),
+        log => Err(log),
+    });
+    (0..40).for_each(|number| execute(&site, number, "UPDATE t SET a = 1 - a"));
+    site.nodes.leader().drop_database("tenant-38").unwrap();
+    let _rest = site.disks[0].fill(0);
+    site.nodes.kill(0);
+    site.nodes.restart(0);
+    execute(&site, 0, "DELETE FROM t");
+}
+
 #[test]
 fn a_member_without_space_for_a_snapshot_says_so_and_resumes_once_it_has_space() {
     let mut site = Site::start(2);

@@ -12,6 +12,11 @@ use super::{DatabaseState, Databases};
 use crate::context::Context;
 use crate::{DatabaseId, Obstacle};
 
+/// When a full disk keeps this many times the WALs' shared memory in use, a node reports that.
+const FULL_DISK_REPORT_FACTOR: u64 = 4;
+/// At this factor it accepts no more entries.
+const FULL_DISK_STOP_FACTOR: u64 = 6;
+
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
 const GROWTH_DIVISOR: u64 = 3;
@@ -61,11 +66,19 @@ pub(super) struct Pacing {
     waiting_pins: u32,
     /// Whether WALs that share their memory have together reached the limit for one.
     is_shared_memory_full: bool,
+    /// The memory of the WALs and the unapplied entries, while a full disk keeps them there.
+    bytes_held_by_disk: Option<u64>,
     /// Whether so many of them are in use that their indexes matter. Checkpoints then do not wait.
     pub(super) is_crowded: bool,
 }
 
 impl Pacing {
+    /// Whether waiting for a checkpoint is futile. While one lacks space, those of the other
+    /// databases may not get their turns.
+    fn is_stalled(&self) -> bool {
+        self.bytes_held_by_disk.is_some()
+    }
+
     pub(super) fn checkpoint_ended(&mut self, context: &Context, start: Start) {
         self.checkpoint_ticks = context.now - start.tick;
         self.throttled_ticks = 0;
@@ -162,12 +175,14 @@ impl Databases {
 
     pub(crate) fn waits_for_checkpoint(&self, context: &Context, id: DatabaseId) -> bool {
         let state = self.catalogue.get(id);
+        let state = state.filter(|_| !self.pacing.is_stalled());
         state.is_some_and(|it| self.is_throttled(context, id, it) || outgrows_space(context, it))
     }
 
     /// Whether writers have to wait for a checkpoint that frees memory.
     pub(crate) fn is_throttling(&self, context: &Context, id: DatabaseId) -> bool {
-        (self.catalogue.get(id)).is_some_and(|state| self.is_throttled(context, id, state))
+        let state = self.catalogue.get(id).filter(|_| !self.pacing.is_stalled());
+        state.is_some_and(|state| self.is_throttled(context, id, state))
     }
 
     /// Records that a pin begins or ends to wait.
@@ -203,6 +218,41 @@ impl Databases {
     /// it has are still applied, since they take more memory before that.
     pub(crate) fn are_appends_throttled(&self, context: &Context) -> bool {
         (self.pacing.throttled_apply).is_some_and(|id| self.is_throttling(context, id))
+            || self.does_full_disk_hold(context, FULL_DISK_STOP_FACTOR)
+    }
+
+    /// Whether this node should report its log as exhausted, because it has little memory left for
+    /// entries. A leader that needs it then sends only drops, which still fit.
+    pub(crate) fn is_memory_exhausted(&self, context: &Context) -> bool {
+        self.does_full_disk_hold(context, FULL_DISK_REPORT_FACTOR)
+    }
+
+    /// Whether a full disk keeps more in memory than `factor` times the WALs' shared memory.
+    fn does_full_disk_hold(&self, context: &Context, factor: u64) -> bool {
+        let (held, shared) = (
+            self.pacing.bytes_held_by_disk,
+            context.config.shared_wal_bytes,
+        );
+        held.zip(shared)
+            .is_some_and(|(held, shared)| held > factor * shared)
+    }
+
+    /// Measures what has to stay in memory until there is free space.
+    pub(crate) fn watch_full_disk(&mut self, context: &Context) {
+        let states = || {
+            let with_wals = self.catalogue.active().chain(self.catalogue.queued());
+            with_wals.map(|(_, state)| state)
+        };
+        let is_blocked = !context.disk_space.is_free()
+            && (context.waits_for_space()
+                || states().any(|it| it.file.held_by == Some(Obstacle::FullDisk)));
+        self.pacing.bytes_held_by_disk = is_blocked.then(|| {
+            let dirty = states().filter(|it| !it.file.is_clean());
+            let wal_bytes: u64 = dirty
+                .map(|it| it.excess_bytes() + WAL_INDEX_BYTES_MIN)
+                .sum();
+            wal_bytes + context.log_window.bytes_after(context.applied)
+        });
     }
 }
 

@@ -222,13 +222,20 @@ impl Members {
 
     /// Whether another voter could win an election and serve, if only reads and deletions.
     pub(crate) fn has_voter_with_files(&self, context: &Context) -> bool {
-        context.raft.configuration().voters().any(|id| {
-            id != context.raft.id()
-                && !context.is_silent(id)
-                && context.is_caught_up(id)
-                && self.check_has_files(id).is_ok()
-        })
+        other_current_voters(context).any(|id| self.check_has_files(id).is_ok())
     }
+
+    /// Another voter that could serve now, although its disk may be nearly full.
+    pub(crate) fn unimpaired_voter(&self, context: &Context) -> Option<NodeId> {
+        other_current_voters(context).find(|id| self.reports.impairment_of(*id).is_none())
+    }
+}
+
+/// The other voters that respond and have caught up.
+fn other_current_voters(context: &Context) -> impl Iterator<Item = NodeId> {
+    let voters = context.raft.configuration().voters();
+    voters
+        .filter(|&id| id != context.raft.id() && !context.is_silent(id) && context.is_caught_up(id))
 }
 
 /// The error of a transfer that Raft has abandoned.

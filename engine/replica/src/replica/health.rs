@@ -56,6 +56,15 @@ impl Replica {
         self.context.raft.has_been_member()
     }
 
+    pub(super) fn disk_measured(&mut self, space: DiskSpace) {
+        self.databases.watch_full_disk(&self.context);
+        let is_exhausted = !space.is_free() && self.databases.is_memory_exhausted(&self.context);
+        self.context.disk_measured(match is_exhausted {
+            true => DiskSpace::Exhausted,
+            false => space,
+        });
+    }
+
     /// On each tick.
     pub(super) fn check_health(&mut self) {
         if let Some(NodeId(leader)) = self.context.raft.contradicted_by() {

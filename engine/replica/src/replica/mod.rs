@@ -175,7 +175,7 @@ impl Replica {
                 self.forward_reads(reads);
                 self.flush();
             }
-            Input::DiskSpace(space) => self.context.disk_measured(space),
+            Input::DiskSpace(space) => self.disk_measured(space),
             Input::SpaceForDatabases(count) => self.set_space_for_databases(count),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             other => self.step_databases(other),

@@ -196,14 +196,18 @@ impl Replica {
         }
     }
 
-    /// Transfers leadership to a voter with space. Without one it tries to create the database,
+    /// Transfers leadership to a voter that can serve. Without one it tries to create the database,
     /// since only a serving leader lets clients free space. The files may well exist already.
     fn lead_without_space(&mut self) {
-        if let Some(to) = self.members.best_successor(&self.context) {
+        let (context, members) = (&mut self.context, &self.members);
+        // Until then it may not know which of the others wait too.
+        let has_settled = members.following.has_settled(context);
+        let nearly_full = || members.unimpaired_voter(context).filter(|_| has_settled);
+        match members.best_successor(context).or_else(nearly_full) {
             // If that is not possible now, the next tick tries again.
-            let _ = self.context.raft.transfer(Some(to));
-        } else if self.members.following.has_settled(&self.context) {
-            self.set_space_for_databases(1);
+            Some(to) => drop(context.raft.transfer(Some(to))),
+            None if has_settled => self.set_space_for_databases(1),
+            None => {}
         }
     }
 

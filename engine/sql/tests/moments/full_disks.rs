@@ -1,11 +1,13 @@
 //! Disks that are nearly full.
 
-use ringlite_raft::{FormatLevel, Message, NodeId};
+use ringlite_raft::{Entry, EntryId, EntryKind, FormatLevel, LogIndex, Message, NodeId, Term};
 
-use super::test_node::TestNode;
+use super::test_node::{TestNode, receive};
 use super::{INSERT, Input, WHOLE};
+use ringlite_replica::payload::{DatabaseAct, encode_act};
 use ringlite_replica::request::Reply;
 use ringlite_replica::{DiskSpace, Error, Guidance, ShardPlace};
+use ringlite_vfs::PageSize;
 
 const FULL: u64 = 0;
 const AMPLE: u64 = 1 << 40;
@@ -63,6 +65,53 @@ fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
     node.handle_inputs([Input::Tick]);
     // Node 2, as the other one has not caught up.
     assert!(is_asked_to_campaign(&node));
+}
+
+/// A new leader that has no space for the database `a`, whose creation is committed.
+fn leader_without_space_for_a_database() -> TestNode {
+    let mut node = TestNode::new(|_| ());
+    let (name, page_size) = ("a".into(), PageSize::DEFAULT);
+    let append = Message::Append {
+        term: Term(1),
+        prev: EntryId::default(),
+        commit: LogIndex(1),
+        matched_by_all: LogIndex::ZERO,
+        entries: vec![Entry {
+            term: Term(1),
+            index: LogIndex(1),
+            kind: EntryKind::Data,
+            payload: encode_act(&DatabaseAct::Create { name, page_size }),
+        }],
+    };
+    node.handle_inputs([Input::SpaceForDatabases(0), receive(2, append)]);
+    node.be_elected();
+    node.commit_all();
+    assert!(node.replica().find_database("a").is_none());
+    node
+}
+
+#[test]
+fn a_leader_without_space_for_a_database_yields_to_a_nearly_full_voter() {
+    let mut node = leader_without_space_for_a_database();
+    let is_transfer = |message: &Message| matches!(message, Message::TimeoutNow { .. });
+    for _ in 0..100 {
+        if !node.sent.iter().any(is_transfer) {
+            tick(&mut node, [DiskSpace::Reserve(0).encode(); 2]);
+        }
+    }
+    assert!(node.sent.iter().any(is_transfer));
+    assert!(node.replica().find_database("a").is_none());
+}
+
+/// Only node 3 responds, which has not caught up.
+#[test]
+fn a_leader_without_a_successor_tries_to_create_the_database() {
+    let mut node = leader_without_space_for_a_database();
+    for _ in 0..100 {
+        node.handle_inputs([Input::Tick]);
+        node.confirm_by(3, FULL);
+    }
+    assert!(node.replica().find_database("a").is_some());
 }
 
 /// Until then it does not transfer leadership, and its reserve takes the writes.

@@ -171,6 +171,14 @@ fn follower_with_full_disk(site: &Site) -> (usize, std::fs::File) {
     (follower, filler)
 }
 
+fn wait_for_impairment(site: &Site) {
+    wait_until("an impairment", || {
+        let members = site.nodes.members();
+        let is_reported = members.iter().any(|it| it["impairment"] == "full_disk");
+        is_reported.then_some(()).ok_or(format!("{members:?}"))
+    });
+}
+
 #[test]
 fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
     let mut site = Site::start(3);
@@ -180,11 +188,7 @@ fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
         client.open(&format!("tenant-{number}")).unwrap();
         client.execute("CREATE TABLE t (a)", &[]).unwrap();
     }
-    wait_until("an impairment", || {
-        let members = site.nodes.members();
-        let is_reported = members.iter().any(|it| it["impairment"] == "full_disk");
-        is_reported.then_some(()).ok_or(format!("{members:?}"))
-    });
+    wait_for_impairment(&site);
     site.nodes.kill(follower);
     let rest = site.disks[follower].fill(0);
     site.nodes.restart(follower);
@@ -228,6 +232,7 @@ fn a_member_with_a_full_disk_falls_behind_instead_of_exceeding_its_memory() {
     for _ in 0..80 {
         site.write("INSERT INTO t (a) VALUES (zeroblob(400000))");
     }
+    wait_for_impairment(&site);
     let bytes = ringlite_tests::process::anonymous_bytes(site.nodes.process_of(follower));
     assert!(bytes < 32 << 20, "{bytes}");
     drop(filler);

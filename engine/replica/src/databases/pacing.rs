@@ -13,9 +13,10 @@ use crate::context::Context;
 use crate::{DatabaseId, Obstacle};
 
 /// When a full disk keeps this many times the WALs' shared memory in use, a node reports that.
-const FULL_DISK_REPORT_FACTOR: u64 = 4;
-/// At this factor it accepts no more entries.
-const FULL_DISK_STOP_FACTOR: u64 = 6;
+const FULL_DISK_REPORT_FACTOR: u64 = 3;
+/// At this factor it accepts no more entries. The difference exceeds the largest transaction that
+/// a leader admits for a full disk, so that a later drop is not held up.
+const FULL_DISK_STOP_FACTOR: u64 = 8;
 
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.

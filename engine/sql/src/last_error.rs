@@ -6,7 +6,7 @@ use ringlite_replica::Error;
 use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database, Refusal};
 use rusqlite::{Connection, ffi};
 
-use super::limits::{heap_bytes_of_others, heap_limit};
+use super::limits::{LENGTH_MAX, heap_bytes_of_others, heap_limit};
 use super::memory::{HEAP_IN_USE, HEAP_PARTLY_IN_USE};
 use super::schemas::schemas;
 use super::watch::allocations::take_oversized;
@@ -31,6 +31,10 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
             IMMEDIATE"
             .into(),
         ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => out_of_memory(connection),
+        ffi::SQLITE_TOOBIG if heap_limit() < LENGTH_MAX as usize => {
+            let limit = heap_limit() >> 20;
+            format!("{message}: this node's memory limit for SQLite is {limit} MiB")
+        }
         ffi::SQLITE_IOERR_READ => (schemas(connection).iter())
             .filter_map(|it| ringlite_vfs::schema_database(connection, it.to_str().ok()?))
             .find_map(|database| gone_file(&database))

@@ -1,5 +1,6 @@
 //! `--memory` on real nodes.
 
+use std::io::{Read as _, Write as _};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -402,7 +403,13 @@ fn values_beyond_the_heap_fail_and_committed_ones_stay_readable() {
     let error = execute(insert).unwrap_err();
     assert!(error.contains("memory limit"), "{error}");
     let path = "/db/backup?fmt=sql&database=app";
-    assert_eq!(crate::http::status_of(&nodes.addresses()[0], path), 200);
+    let address = &nodes.addresses()[0];
+    let mut stalled = std::net::TcpStream::connect(address).unwrap();
+    write!(stalled, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
+    stalled.read_exact(&mut [0; 1 << 16]).unwrap();
+    execute("SELECT length(randomblob(3000000))").unwrap();
+    drop(stalled);
+    assert_eq!(crate::http::status_of(address, path), 200);
 }
 
 #[test]
@@ -473,7 +480,7 @@ fn bytes_with_unfinished_requests(end: &str) -> u64 {
              Cookie: {}{end}",
             "x".repeat(50_000)
         );
-        drop(std::io::Write::write_all(&mut stream, request.as_bytes()));
+        drop(stream.write_all(request.as_bytes()));
         std::thread::sleep(Duration::from_millis(2));
         stream
     };

@@ -80,9 +80,6 @@ fn value(output: Output) -> Value {
 
 fn failure(name: &str, error: Error) -> FunctionError {
     match error {
-        Error::TooBig if heap_limit() < LENGTH_MAX as usize => {
-            ffi::Error::new(ffi::SQLITE_NOMEM).into()
-        }
         Error::TooBig => ffi::Error::new(ffi::SQLITE_TOOBIG).into(),
         Error::Invalid(message) => format!("{name}: {message}").into(),
     }

@@ -86,12 +86,7 @@ impl Caller {
                 body()
             }
             // SQLite counts a call as one instruction, so its own checks can be far apart.
-            (Some(watch), origin) if watch.leave_event_loop() && !watch.must_stop() => {
-                if let Origin::BuiltIn { expands: true, .. } = origin {
-                    watch.take_turn();
-                }
-                watch.call_out(body)
-            }
+            (Some(watch), _) if self.prepare_slow_call(watch, arguments) => watch.call_out(body),
             (Some(_), _) => {
                 let interrupted = ffi::Error::new(ffi::SQLITE_INTERRUPT);
                 return Err(rusqlite::Error::SqliteFailure(interrupted, None));
@@ -101,6 +96,23 @@ impl Caller {
             Ok(code) => rusqlite::Error::SqliteFailure(*code, None),
             Err(error) => rusqlite::Error::UserFunctionError(error),
         })
+    }
+
+    /// Waits for a thread and for memory. Returns false if the run must stop instead.
+    fn prepare_slow_call(&self, watch: &Watch, arguments: &[ValueRef<'_>]) -> bool {
+        if !watch.leave_event_loop() {
+            return false;
+        }
+        if let Origin::BuiltIn { expands: true, .. } = self.origin {
+            // The result is at most a count times the length of a string.
+            let counts = arguments.iter().filter_map(|it| it.as_i64().ok());
+            let lengths = arguments
+                .iter()
+                .filter_map(|it| it.as_bytes().ok().map(<[u8]>::len));
+            let count = counts.fold(0, i64::max).try_into().unwrap_or(usize::MAX);
+            watch.take_turn(lengths.fold(1, usize::max).saturating_mul(count));
+        }
+        !watch.must_stop()
     }
 
     /// A comparison cannot return an error, so the watch reports it when the step returns.

@@ -77,6 +77,8 @@ static IS_CALLED_LOCKED: AtomicBool = AtomicBool::new(false);
 
 /// The size of all blocks. SQLite's own count cannot be read within a hook.
 static USED_BYTES: AtomicIsize = AtomicIsize::new(0);
+/// The large blocks of [`reading_committed`], which leave the limit to others.
+static EXEMPT_BYTES: AtomicIsize = AtomicIsize::new(0);
 /// The limit that the hooks enforce.
 static LIMIT_BYTES: AtomicIsize = AtomicIsize::new(isize::MAX);
 
@@ -92,8 +94,8 @@ thread_local! {
     static GROWN: Cell<isize> = const { Cell::new(0) };
     /// Whether the run has requested a block above the limit since it was resumed.
     static IS_OVERSIZED: Cell<bool> = const { Cell::new(false) };
-    /// See [`reading_committed`].
-    static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
+    /// Within [`reading_committed`]: this thread's part of [`EXEMPT_BYTES`].
+    static EXEMPT: Cell<Option<isize>> = const { Cell::new(None) };
 }
 
 /// Installs the hooks, unless SQLite is already initialised or is not an audited version.
@@ -185,14 +187,31 @@ pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() ->
 /// Calls `read` without the limit that the `memory` setting puts on SQLite's heap, since committed
 /// rows must never become unreadable. It must read one row at a time, outside a run.
 pub fn reading_committed<T>(read: impl FnOnce() -> T) -> T {
-    struct Restore(bool);
+    struct Restore(Option<isize>);
     impl Drop for Restore {
         fn drop(&mut self) {
-            IS_EXEMPT.set(self.0);
+            EXEMPT_BYTES.fetch_sub(EXEMPT.replace(self.0).unwrap_or(0), Ordering::Relaxed);
         }
     }
-    let _restore = Restore(IS_EXEMPT.replace(true));
+    let _restore = Restore(EXEMPT.replace(Some(0)));
     read()
+}
+
+/// Counts a block that replaces one of `old_bytes`. Either size may be 0.
+fn count_block(old_bytes: c_int, bytes: c_int) {
+    /// Not inlined, like [`watch_to_consult`].
+    #[inline(never)]
+    fn count_if_exempt(growth: isize) {
+        if let Some(before) = EXEMPT.get() {
+            EXEMPT.set(Some(before + growth));
+            EXEMPT_BYTES.fetch_add(growth, Ordering::Relaxed);
+        }
+    }
+    USED_BYTES.fetch_add((bytes - old_bytes) as isize, Ordering::Relaxed);
+    let large = |bytes: c_int| isize::from(bytes as usize >= LARGE_BYTES) * bytes as isize;
+    if large(bytes) != large(old_bytes) {
+        count_if_exempt(large(bytes) - large(old_bytes));
+    }
 }
 
 /// Whether this thread's last allocation failure would also have happened with an empty heap.
@@ -334,8 +353,7 @@ fn counted(
     let block = allocate();
     if !block.is_null() {
         // SAFETY: the block is one of the inner allocator.
-        let growth = unsafe { (inner.size)(block) } - old_bytes;
-        USED_BYTES.fetch_add(growth as isize, Ordering::Relaxed);
+        count_block(old_bytes, unsafe { (inner.size)(block) });
     }
     block
 }
@@ -350,7 +368,8 @@ fn fits(bytes: isize, growth: isize) -> bool {
 /// Not inlined, like [`watch_to_consult`].
 #[inline(never)]
 fn may_exceed(limit: isize, excess: isize, bytes: isize) -> bool {
-    if IS_EXEMPT.get() {
+    let excess = excess - EXEMPT_BYTES.load(Ordering::Relaxed);
+    if excess <= 0 || EXEMPT.get().is_some() {
         return true;
     }
     IS_OVERSIZED.set(bytes > limit);
@@ -388,7 +407,7 @@ unsafe extern "C" fn free(block: *mut c_void) {
     unsafe {
         let bytes = (inner.size)(block);
         note_growth(-(bytes as isize));
-        USED_BYTES.fetch_sub(bytes as isize, Ordering::Relaxed);
+        count_block(bytes, 0);
         match usize::try_from(bytes) {
             // Unmapping tens of megabytes takes milliseconds.
             Ok(LARGE_BYTES..) => unlocked(|| (inner.free)(block)),

@@ -29,9 +29,9 @@ impl Watch {
         is_short && self.may_pause()
     }
 
-    /// Before the run builds a large value outside SQLite's heap.
-    pub(crate) fn take_turn(&self) {
-        if enforced_limit().is_some() && self.may_pause() {
+    /// Before the run builds a value of up to `bytes` outside SQLite's heap.
+    pub(crate) fn take_turn(&self, bytes: usize) {
+        if self.needs_turn(0, bytes, false) {
             self.await_turn();
         }
     }

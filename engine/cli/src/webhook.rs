@@ -19,6 +19,7 @@ use std::{io, thread};
 
 use ringlite_node::startup::settings::WebhookSettings;
 use ringlite_session::{Router, ShardClient, WatchedDatabase};
+use ringlite_sql::memory::reading_committed;
 
 use self::delivery::{Delivery, History};
 use self::failure::{Failure, Result};
@@ -118,7 +119,7 @@ impl Webhook {
         let _logs = router.node().cores.move_thread();
         let (mut mirror, mut history, mut pause) = (None, History::default(), POLL_INTERVAL);
         while !router.node().has_stopped() {
-            let advanced = self.advance(router, &mut mirror, &mut history);
+            let advanced = reading_committed(|| self.advance(router, &mut mirror, &mut history));
             let rolled_back = mirror.as_mut().map_or(Ok(()), Mirror::roll_back);
             let failure = match advanced.and_then(|more| rolled_back.map(|()| more)) {
                 Ok(has_more) => {

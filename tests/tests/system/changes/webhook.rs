@@ -184,6 +184,17 @@ fn a_request_that_the_receiver_cuts_off_is_split() {
     }
 }
 
+#[test]
+fn a_row_whose_json_exceeds_the_heap_does_not_hold_up_later_ones() {
+    let (address, posts) = receiver();
+    let url = format!("http://{address}");
+    let (_directory, nodes) = start(1, &["--webhook", &url, "--memory", "48MiB"]);
+    write(&nodes, CAPTURED_TABLE);
+    write(&nodes, "INSERT INTO t VALUES (1, randomblob(7500000))");
+    write(&nodes, "INSERT INTO t VALUES (2, 'small')");
+    while !respond(&posts, 200).1.to_string().contains("small") {}
+}
+
 /// A proxy whose backend is down cuts off requests, which looks like a size limit.
 #[test]
 fn a_row_is_sent_again_if_the_request_without_it_fails_too() {

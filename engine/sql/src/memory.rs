@@ -36,10 +36,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The message of `SQLITE_NOMEM` for a statement that has probably failed only because of others.
 pub const HEAP_IN_USE: &str = "out of memory: other sessions are using this node's memory for \
-    SQLite: roll back, and retry later from the failed statement; earlier ones may have committed";
+    SQLite: roll back, and retry later: a transaction from its start, and other statements from \
+    the failed one, since earlier ones may have committed";
 /// The end of that for a statement that may have failed because of others, or may never fit.
-pub const HEAP_PARTLY_IN_USE: &str = "make it smaller, or retry this statement once they have \
-    ended; earlier ones may have committed";
+pub const HEAP_PARTLY_IN_USE: &str = "make it smaller, or retry once they have ended: a \
+    transaction from its start, and other statements from this one, since earlier ones may have \
+    committed";
 /// That for a session that could not be opened, so that nothing was executed.
 pub const NO_ROOM_FOR_SESSION: &str = "out of memory: this node's memory limit for SQLite leaves \
     no room for another session: retry later, or close some";

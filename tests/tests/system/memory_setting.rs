@@ -407,7 +407,7 @@ fn values_beyond_the_heap_fail_and_committed_ones_stay_readable() {
     let mut stalled = std::net::TcpStream::connect(address).unwrap();
     write!(stalled, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
     stalled.read_exact(&mut [0; 1 << 16]).unwrap();
-    execute("SELECT length(randomblob(3000000))").unwrap();
+    execute("CREATE TABLE u AS SELECT length(randomblob(3000000))").unwrap();
     drop(stalled);
     assert_eq!(crate::http::status_of(address, path), 200);
 }

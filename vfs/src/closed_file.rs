@@ -17,12 +17,17 @@ pub fn is_companion(name: &str) -> bool {
 /// Whether a file of this name exists, and may hold more than a new database does.
 pub fn holds_data(directory: &Path, name: &str) -> bool {
     let path = directory.join(name);
-    let bytes = path.symlink_metadata().map_or(0, |it| it.len());
-    let page_size = u32::try_from(bytes)
-        .ok()
-        .and_then(|it| PageSize::new(it).ok());
-    let is_new = |size| fs::read(&path).is_ok_and(|content| content == first_page(size));
-    bytes > 0 && !page_size.is_some_and(is_new)
+    file_bytes(&path) > 0 && page_size_if_new(&path).is_none()
+}
+
+/// The page size of a file that has exactly the contents of a new database.
+pub fn page_size_if_new(path: &Path) -> Option<PageSize> {
+    let page_size = PageSize::new(u32::try_from(file_bytes(path)).ok()?).ok()?;
+    (fs::read(path).ok()? == first_page(page_size)).then_some(page_size)
+}
+
+fn file_bytes(path: &Path) -> u64 {
+    path.symlink_metadata().map_or(0, |file| file.len())
 }
 
 /// Whether the file has a checksum for each page, and its first and last page match theirs.

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use crate::closed_file::seems_to_match_checksums;
 use crate::error::VfsError;
 use crate::page::PageSize;
 use crate::page_sums::{self, PageSumsBuilder};
@@ -80,9 +81,10 @@ pub fn first_page(page_size: PageSize) -> Vec<u8> {
 /// name and renamed, and the file and directory are synced, so it survives a power loss once this
 /// returns. Its checksums are written first, so that the file never exists without them.
 ///
-/// An identical existing file is kept, and synced in case its writer did not get that far. A
-/// different one gives [`VfsError::FileDiffers`]. `page_one` must be a first page in WAL mode, such
-/// as from [`first_page`]. Only one thread at a time may call this for a given name.
+/// An identical existing file is written again, because an earlier sync of it may have failed. It
+/// is kept if the disk has no space for that. A different one gives [`VfsError::FileDiffers`].
+/// `page_one` must be a first page in WAL mode, such as from [`first_page`]. Only one thread at a
+/// time may call this for a given name.
 pub fn create_database_file(directory: &Path, name: &str, page_one: &[u8]) -> Result<(), VfsError> {
     create_marked_database_file(directory, name, page_one, |_| Ok(()))?;
     for suffix in page_sums::DATABASE_FILE_SUFFIXES {
@@ -110,19 +112,19 @@ pub fn create_marked_database_file(
         }
         Err(reason) => return Err(VfsError::NotADatabase { path, reason }),
     };
-    let write_sums = || {
-        let mut sums = PageSumsBuilder::new(page_size);
-        sums.update(page_one);
-        sums.install_unsynced(directory, name)
-    };
     match fs::read(&path) {
-        Ok(existing) if existing == page_one => write_sums(),
-        Ok(_) => Err(VfsError::FileDiffers { path }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_sums()?;
-            write_whole(&path, page_one, mark)
+        Ok(existing) if existing != page_one => return Err(VfsError::FileDiffers { path }),
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            return Err(VfsError::io("read", &path, source));
         }
-        Err(source) => Err(VfsError::io("read", &path, source)),
+        _ => {}
+    }
+    let mut sums = PageSumsBuilder::new(page_size);
+    sums.update(page_one);
+    let written = sums.install_unsynced(directory, name);
+    match written.and_then(|()| write_whole(&path, page_one, mark)) {
+        Err(error) if error.is_disk_full() && seems_to_match_checksums(directory, name) => Ok(()),
+        written => written,
     }
 }
 

@@ -139,7 +139,7 @@ mod wal_position;
 pub use background::spawn_aside;
 pub use capture::{Base, Capture};
 pub use checkpoint::Backfill;
-pub use closed_file::{holds_data, is_companion, seems_to_match_checksums};
+pub use closed_file::{holds_data, is_companion, page_size_if_new, seems_to_match_checksums};
 pub use commit_note::CommitNote;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, outdate_snapshot, read_position,

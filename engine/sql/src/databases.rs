@@ -189,8 +189,14 @@ impl Sql {
         page_size: PageSize,
     ) -> Result<Input, VfsError> {
         // The file that this entry has made before has no data, unless it was overwritten.
-        let is_made_here = database_mark::is_set_to(&self.directory.join(name), id.0.0);
-        self.free_name(name, !is_made_here && self.is_leftover(id, name))?;
+        let path = self.directory.join(name);
+        let is_made_here = database_mark::is_set_to(&path, id.0.0);
+        if is_made_here && ringlite_vfs::page_size_if_new(&path) == Some(page_size) {
+            // It stays until it is replaced. On a full disk, its removal might free no space.
+            self.vfs.close(name);
+        } else {
+            self.free_name(name, !is_made_here && self.is_leftover(id, name))?;
+        }
         let page_one = ringlite_vfs::first_page(page_size);
         ringlite_vfs::create_marked_database_file(&self.directory, name, &page_one, |file| {
             database_mark::set(file, id.0.0)

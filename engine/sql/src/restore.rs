@@ -42,7 +42,8 @@ impl RestoreFile {
     /// Creates an empty file in `directory`, overwriting one from before a restart.
     pub(super) fn create(directory: &Path, restore: RestoreId) -> Result<Self, VfsError> {
         let path = directory.join(format!("{PREFIX}{}", restore.0.0));
-        let file = File::create(&path).map_err(io_error("create", &path))?;
+        // A failure counts only at the end, like that of a write: a replay may not need the file.
+        let file = File::create(&path);
         let (chunks, incoming) = sync_channel(CHUNKS_QUEUED_MAX);
         let queued = Arc::new(AtomicUsize::new(0));
         let writer = std::thread::Builder::new()
@@ -50,12 +51,13 @@ impl RestoreFile {
             .spawn({
                 let queued = Arc::clone(&queued);
                 move || {
-                    let written = write_all(&file, &incoming, &queued);
-                    written.inspect_err(|error| {
-                        error!("cannot write the restored file on this node: {error}");
+                    let written = file.and_then(|file| {
                         // The log may need the space before the restore ends. The file is not
                         // removed, because its name may belong to another restore by now.
-                        let _ = file.set_len(0);
+                        write_all(&file, &incoming, &queued).inspect_err(|_| drop(file.set_len(0)))
+                    });
+                    written.inspect_err(|error| {
+                        error!("cannot write the restored file on this node: {error}");
                     })
                 }
             })
@@ -180,6 +182,16 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(file.has_failed());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_created_fails_only_its_restore() {
+        let directory = tempfile::tempdir().unwrap();
+        let missing = directory.path().join("missing");
+        let file = RestoreFile::create(&missing, RestoreId(LogIndex(7))).unwrap();
+        file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
+        let finished = file.finish(directory.path(), "app", DatabaseId(LogIndex(8)));
+        assert!(finished.is_err());
     }
 
     /// An aborted restore and a later one may have the same id, because a new leader may reuse the

@@ -121,9 +121,6 @@ fn a_write_to_shared_blocks_waits_for_space() {
 fn a_node_starts_on_a_full_btrfs_that_has_a_copy_of_its_directory() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (disk, mut nodes) = start(directory.path(), FileSystem::Btrfs);
-    // A start would create the databases again if the manifest lacked them, which needs space.
-    nodes.stop(0);
-    nodes.restart(0);
     let path = nodes.nodes[0].data.join("shard-0/hard-state");
     wait_until("a kill while only one copy has the newest mark", || {
         write(&nodes, "app", OVERWRITE);

@@ -13,7 +13,7 @@ use sqlx_core::Error;
 use sqlx_core::migrate::{AppliedMigration, MigrateError, Migration};
 
 use self::history::History;
-use self::lock::Lock;
+use self::lock::{Carried, Lock};
 use self::settings::SavedSettings;
 pub(crate) use self::step::Action;
 use self::step::Step;
@@ -137,7 +137,8 @@ impl Run {
                 self.lock.acquire(waiting).await?;
             }
         }
-        if !had_lock {
+        // After a takeover the lock has PRAGMAs, which a third run would miss if it were released.
+        if !had_lock && self.lock.carried() == Carried::default() {
             self.lock.release().await;
         }
         Ok(())

@@ -22,7 +22,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY: Duration = Duration::from_secs(10);
 
 /// What the steps of a run leave to later ones. The view has it too, for a run that takes over.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Carried {
     /// Whether the last `PRAGMA foreign_keys` has switched them off, even within a transaction.
     pub(super) keeps_children: bool,

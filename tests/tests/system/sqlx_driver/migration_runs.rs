@@ -156,6 +156,37 @@ fn a_run_that_takes_over_gets_the_pragmas_of_earlier_steps() {
 }
 
 #[test]
+fn a_run_that_takes_over_while_it_waits_for_a_step_passes_the_pragmas_on() {
+    block_on(async {
+        let options = RingliteConnectOptions::new().foreign_keys(true);
+        let pool = RinglitePool::connect_with(options).await.unwrap();
+        pool.execute("CREATE TABLE t (n)").await.unwrap();
+        let inserts = INSERT.repeat(PARTS as usize);
+        let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF; {inserts}");
+        let migrator = migrator(&[TABLES, &off, REBUILD]);
+        let (steps, table) = (Vec::from_iter(migrator.iter()), "_sqlx_migrations");
+        let mut stalled = pool.acquire().await.unwrap();
+        let mut second = pool.acquire().await.unwrap();
+        stalled.lock().await.unwrap();
+        stalled.ensure_migrations_table(table).await.unwrap();
+        stalled.apply(table, steps[0]).await.unwrap();
+        let mut step = stalled.apply(table, steps[1]);
+        advance(Pin::new(&mut step), &pool, 1).await;
+
+        second.lock().await.unwrap();
+        let mut waits = second.dirty_version(table);
+        let waited = tokio::time::timeout(Duration::from_millis(500), &mut waits);
+        waited.await.unwrap_err();
+        let (applied, dirty) = zip(step, waits).await;
+        applied.unwrap();
+        assert_eq!(dirty.unwrap(), None);
+
+        migrator.run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 1);
+    });
+}
+
+#[test]
 fn a_failed_run_releases_its_lock_and_repeats_no_committed_part() {
     in_both_modes(async |url| {
         let (pool, other) = (single(url).await, single(url).await);

@@ -74,7 +74,7 @@ fn files_in(directory: &str) -> BTreeSet<PathBuf> {
 fn replay(module: &str, target: impl Fn(&[u8])) {
     let name = module.rsplit("::").next().unwrap();
     let corpus = files_in(&format!("corpus/{name}"));
-    assert!(!corpus.is_empty(), "add inputs to fuzz/corpus/{name}");
+    assert!(!corpus.is_empty(), "add inputs to tests/fuzz/corpus/{name}");
     target(&[]);
     for file in corpus {
         // A failure's output ends with the input that caused it.

@@ -4,7 +4,7 @@
 pub use ringlite_log::shard_directory;
 pub use ringlite_node::startup::settings;
 pub use ringlite_session::BorrowedTransaction;
-pub use ringlite_sql::users::hash_password;
+pub use ringlite_users::hash_password;
 
 pub mod machine {
     pub use ringlite_session::machine::*;

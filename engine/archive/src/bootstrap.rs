@@ -16,8 +16,8 @@ use ringlite_node::startup::{NodeError, NodeHandle, NodeSettings};
 use ringlite_runtime::typed_input::minutes_warning;
 use ringlite_runtime::whole_file::WholeFile;
 use ringlite_session::Router;
-use ringlite_sql::users::USERS_DATABASE;
 use ringlite_store::Location;
+use ringlite_users::USERS_DATABASE;
 
 use crate::archive::Archive;
 use crate::error::Error;

@@ -82,7 +82,7 @@ const MOVED_MODULES: [(&str, &str); 10] = [
     ("sql", "ringlite_sql"),
     ("storage", "ringlite_log"),
     ("tls", "ringlite_runtime::tls"),
-    ("users", "ringlite_sql::users"),
+    ("users", "ringlite_users"),
     ("wire", "ringlite_protocol"),
 ];
 

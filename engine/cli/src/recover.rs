@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use ringlite_log::StorageError;
 use ringlite_log::forced_recovery::ForcedRecovery;
-use ringlite_sql::users::USERS_DATABASE;
+use ringlite_users::USERS_DATABASE;
 
 use super::tell;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_runtime::typed_input::read_text;
-use ringlite_sql::users::as_typed;
+use ringlite_users::as_typed;
 
 /// The length of a token, in bytes before it is written out.
 const TOKEN_BYTES: usize = 32;

@@ -14,7 +14,7 @@ use ringlite_api::{Database, Node};
 use ringlite_client::{Client, ClientError};
 use ringlite_replica::{Error, request::SessionOptions, rows::Value};
 use ringlite_runtime::typed_input::read_text;
-use ringlite_sql::users::{
+use ringlite_users::{
     ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,
 };
 
@@ -466,7 +466,7 @@ fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), UserError> {
         Err(error) if is_missing(&error) => client.open(USERS_DATABASE)?,
         opened => opened?,
     }
-    let tables = client.query(ringlite_sql::users::HAS_TABLES, &[])?;
+    let tables = client.query(ringlite_users::HAS_TABLES, &[])?;
     Ok((client, tables.rows != [[Value::Integer(2)]]))
 }
 

@@ -13,7 +13,7 @@ use ringlite_protocol::Principal;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
 use ringlite_runtime::tls::{Stream, Subject, host_of};
-use ringlite_sql::users::Refused;
+use ringlite_users::Refused;
 
 #[cfg(feature = "console")]
 use super::console;

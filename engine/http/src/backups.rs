@@ -10,7 +10,7 @@ use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderValue};
 use ringlite_replica::{Error, Result};
 use ringlite_session::BackupStream;
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::dumps::{self, Conversion, Format};

@@ -18,7 +18,7 @@ use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker};
 use ringlite_sql::changes::{ChangeBatch, ChangeCursor};
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use serde_json::json;
 
 pub(super) use self::event_source::{invite_retry, is_event_source};

@@ -12,7 +12,7 @@ use ringlite_protocol::status::{MemberStatus, NodeStatus};
 use ringlite_replica::Result;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_runtime::executor;
-use ringlite_sql::users::{ANYBODY, Permissions};
+use ringlite_users::{ANYBODY, Permissions};
 use serde_json::{Value, json};
 
 use super::operations::{at_leader, authorize, bad_request, leading_shard, respond};

@@ -28,11 +28,11 @@ use ringlite_runtime::executor;
 use ringlite_session::{
     Attempted, BatchLevel, Failure, ShardClient, WriteId, only_disables_foreign_keys,
 };
-use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::{
     ends_transaction, first_keyword, is_script, is_single_select, may_commit,
 };
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_users::Permissions;
 
 use self::baton::{Baton, State};
 use self::errors::Problem;

@@ -9,7 +9,7 @@ use ringlite_raft::NodeId;
 use ringlite_replica::request::{MemberRequest, Request};
 use ringlite_replica::{Error, Result, Status};
 use ringlite_runtime::executor;
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 use serde_json::{Map, Value};
 

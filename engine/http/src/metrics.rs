@@ -10,7 +10,7 @@ use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
 use ringlite_runtime::stages::Stage;
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 
 use super::Http;
 use super::exposition::{Kind, Metrics};

@@ -7,7 +7,7 @@ use hyper::body::Body as _;
 use hyper::{StatusCode, header};
 use ringlite_replica::{Error, Result};
 use ringlite_session::{ShardClient, WriteId};
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 use serde_json::Value;
 

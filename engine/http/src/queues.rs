@@ -23,7 +23,7 @@ use ringlite_replica::{
 };
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Reservation, budget_bytes};
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::relay::Forwardable;

@@ -18,7 +18,7 @@ use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{WatchedDatabase, WriteId, on_worker};
 use ringlite_sql::changes::restore::add_stream;
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::backups::streamed;

@@ -26,7 +26,7 @@ use ringlite_replica::request::{
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
 

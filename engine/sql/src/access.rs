@@ -18,9 +18,9 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::pragmas;
 use super::schemas::{SessionDatabase, schemas};
-pub(super) use crate::users::not_authorized;
-use crate::users::{Permissions, Users};
 use ringlite_replica::request::Principal;
+pub(super) use ringlite_users::not_authorized;
+use ringlite_users::{Permissions, Users};
 
 /// The account of an external client for which SQL runs. SQL of the node itself has none.
 #[derive(Clone, Debug)]

@@ -29,7 +29,7 @@ use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
 use crate::changes::configuration::Command;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// The number of actions between two checks whether the run must pause or stop. Most statements
 /// have fewer.

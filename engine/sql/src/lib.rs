@@ -75,7 +75,7 @@ use ringlite_replica::{
     },
 };
 use ringlite_runtime::statements::Totals;
-pub use ringlite_users as users;
+use ringlite_users::Users;
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
@@ -91,8 +91,6 @@ use watch::Stopper;
 pub use watch::cancellation::{is_cancelled, with_cancellation};
 use workers::ExclusiveStep;
 use writers::Writers;
-
-use crate::users::Users;
 
 /// Whether SQLite was built with the pre-update hook, which change capture needs.
 pub const HAS_CAPTURE: bool = cfg!(capture);

@@ -9,7 +9,7 @@
 
 use crate::changes::configuration::{Command, DELIVERED};
 use crate::limits::cache_bytes_max;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// The decision on a PRAGMA.
 #[derive(Clone, Debug, PartialEq, Eq)]

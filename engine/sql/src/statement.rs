@@ -29,7 +29,7 @@ use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::offload;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

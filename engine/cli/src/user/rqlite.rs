@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ringlite_runtime::typed_input::read_text;
-use ringlite_sql::users::{ANYBODY, Permissions};
+use ringlite_users::{ANYBODY, Permissions};
 use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::{Map, Value};

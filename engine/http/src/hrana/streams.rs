@@ -12,7 +12,7 @@ use ringlite_replica::request::{Account, SessionCounts};
 use ringlite_runtime::executor;
 use ringlite_session::StreamSession;
 use ringlite_sql::memory::{Charge, Consumer};
-use ringlite_sql::users::{Permissions, Users};
+use ringlite_users::{Permissions, Users};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::baton::{Baton, SERIALS, State};

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use ringlite_runtime::logging::RepeatLimit;
 use ringlite_runtime::printable::shorten;
-use ringlite_sql::users::Users;
+use ringlite_users::Users;
 
 /// The reason may quote a name that the client has chosen.
 const REASON_CHARACTERS_MAX: usize = 300;

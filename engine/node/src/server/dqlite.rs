@@ -47,7 +47,7 @@ use ringlite_protocol::{
 };
 use ringlite_runtime::executor::with_timeout;
 use ringlite_runtime::tls::Stream;
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 
 /// The approximate memory of the rows in one message.
 const ROW_BATCH_BYTES: usize = 128 << 10;

@@ -21,7 +21,7 @@ use ringlite_protocol::Principal;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::printable::shorten;
-use ringlite_sql::users::{PasswordError, Refused, Users};
+use ringlite_users::{PasswordError, Refused, Users};
 
 /// A failed login takes at least this long, whether or not the user exists.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);

@@ -21,7 +21,7 @@ use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
 use ringlite_runtime::statements::Totals;
 use ringlite_sql::functions::Functions;
-use ringlite_sql::users::{Permissions, Users};
+use ringlite_users::{Permissions, Users};
 
 /// The handle of one shard.
 #[derive(Clone)]

@@ -10,7 +10,7 @@ use ringlite_protocol::status::{MemberRole, ShardStatus};
 use ringlite_raft::FormatLevel;
 use ringlite_replica::{ClusterEvent, Input, Replica};
 use ringlite_runtime::executor;
-use ringlite_sql::users::USERS_DATABASE;
+use ringlite_users::USERS_DATABASE;
 
 use super::Shard;
 use super::users::{LeaderCopy, read_table};

@@ -17,8 +17,8 @@ use ringlite_peers::Peers;
 use ringlite_protocol::status::RaftState;
 use ringlite_runtime::executor;
 use ringlite_sql::reader::{ReadFailure, Reader};
-use ringlite_sql::users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 use ringlite_sql::{RunLimits, Sql};
+use ringlite_users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 
 /// How often a node that may have missed the first user checks whether it has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -10,8 +10,8 @@ use ringlite_raft::{LogIndex, MemberRole};
 use ringlite_replica::request::{Account, Batch, BatchUse};
 use ringlite_replica::{Error, Result};
 use ringlite_sql::Access;
-use ringlite_sql::users::{Permissions, USERS_DATABASE};
 use ringlite_syntax::statement_text::{is_single_query, is_single_select};
+use ringlite_users::{Permissions, USERS_DATABASE};
 use rusqlite::ffi;
 
 use super::{BatchResults, BatchRunner, as_result, errors};

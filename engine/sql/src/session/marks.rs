@@ -18,7 +18,7 @@ use crate::access::{Access, Needs};
 use crate::authorizer;
 use crate::settings::Setting;
 use crate::statement::{InternalStatements, literal};
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// The table exists only while there is a mark. Schema tools and dumps skip names that start with
 /// `sqlite_`, and of those SQLite can drop the ones that continue with `stat`.

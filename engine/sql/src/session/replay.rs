@@ -12,7 +12,7 @@ use super::connection::SessionConnection;
 use crate::access::{Access, not_authorized};
 use crate::progress::Progress;
 use crate::statement::{Special, Statement};
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// Checks that the account may receive the result that was stored for `owner`'s attempt of `work`.
 pub(super) fn check_replay(

@@ -13,7 +13,7 @@ use crate::authorizer::{self, Call, Denial};
 use crate::last_error::last_error;
 use crate::program::Program;
 use crate::schemas::schemas;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// How often a statement is recompiled for one step. SQLite has the same limit.
 pub(super) const RECOMPILATIONS_MAX: usize = 50;

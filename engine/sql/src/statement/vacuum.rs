@@ -9,7 +9,7 @@ use rusqlite::ffi;
 use super::{Statement, Step, explained};
 use crate::authorizer::{self, Call};
 use crate::schemas::schemas;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 impl Statement {
     /// Adds the permissions for a statement that writes without reporting an action to the

@@ -13,7 +13,7 @@ use crate::server::logins::Login;
 use crate::shard::Shard;
 use ringlite_protocol::{BODY_BYTES_MAX, Principal, Request, Response};
 use ringlite_runtime::tls::{Stream, host_of};
-use ringlite_sql::users::{Permissions, Refused, Users};
+use ringlite_users::{Permissions, Refused, Users};
 
 /// The longest request of an unauthenticated client.
 pub(super) const UNAUTHENTICATED_BODY_BYTES_MAX: u64 = 16 << 10;

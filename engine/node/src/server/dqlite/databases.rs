@@ -9,7 +9,7 @@ use super::{ClientConnection, ShardRequest};
 use crate::shard::backup::Backup;
 use crate::shard::commands::ShardCommand;
 use ringlite_protocol::{DatabaseEntry, FailureCode, Request, Response, dump_around};
-use ringlite_sql::users::Permissions;
+use ringlite_users::Permissions;
 
 impl ClientConnection {
     /// Serves a request about databases. Returns any other request.

@@ -18,8 +18,8 @@ use ringlite_replica::request::{
 use ringlite_replica::{Error, Input, Result};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
-use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::is_single_read;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::{Follower, receive};

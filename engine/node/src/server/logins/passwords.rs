@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ring::hmac;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_sql::users::passwords::{PasswordError, check_length};
+use ringlite_users::passwords::{PasswordError, check_length};
 
 use super::verification::{interpretations, verify};
 
@@ -155,7 +155,7 @@ fn spawn(name: &str, cores: WorkerCores, body: impl FnOnce() + Send + 'static) {
 #[cfg(test)]
 mod tests {
     use futures_lite::future::block_on;
-    use ringlite_sql::users::{as_typed, hash_password};
+    use ringlite_users::{as_typed, hash_password};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use argon2::password_hash::{PasswordVerifier as _, phc::PasswordHash};
 use argon2::{Argon2, Params};
 use ringlite_sql::memory::PasswordMemory;
-use ringlite_sql::users::as_typed;
+use ringlite_users::as_typed;
 
 /// Limits on Argon2's parameters. They bound the cost of a check, whichever hash is stored in the
 /// users table.
@@ -37,7 +37,7 @@ pub(super) fn verify(hash: &str, password: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringlite_sql::users::hash_password;
+    use ringlite_users::hash_password;
 
     #[test]
     fn a_hash_with_excessive_parameters_is_rejected() {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
 use ringlite_runtime::executor;
-use ringlite_sql::users::USERS_DATABASE;
+use ringlite_users::USERS_DATABASE;
 use ringlite_vfs::Database;
 
 use super::{Repairs, failed, incomplete, none_missing};

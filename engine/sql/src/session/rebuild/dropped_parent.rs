@@ -20,7 +20,7 @@ use crate::session::marks::Marks;
 use crate::session::savepoint::atomically;
 use crate::statement::{Statement, literal};
 use crate::subject::TableName;
-use crate::users::Permissions;
+use ringlite_users::Permissions;
 
 /// Names the temporary tables that hold the keys of dropped parents.
 #[derive(Default)]

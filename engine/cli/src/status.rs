@@ -10,7 +10,7 @@ use ringlite_protocol::status::{
 };
 use ringlite_runtime::printable::shorten;
 use ringlite_runtime::stages::StageTimes;
-use ringlite_runtime::statements::{RunningStatement, StatementTotal};
+use ringlite_statistics::{RunningStatement, StatementTotal};
 use serde_json::{Value, json};
 
 use super::output::{Format, print_json, print_object_table, print_table};

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use ringlite_runtime::slow_commits::SlowCommits;
 use ringlite_runtime::stages::StageTimes;
-use ringlite_runtime::statements::{RunningStatement, StatementTotal};
+use ringlite_statistics::{RunningStatement, StatementTotal};
 
 /// The status of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

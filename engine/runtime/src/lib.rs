@@ -22,7 +22,6 @@ pub mod printable;
 pub mod set_aside;
 pub mod slow_commits;
 pub mod stages;
-pub mod statements;
 pub mod tls;
 pub mod transport;
 pub mod typed_input;

@@ -74,7 +74,7 @@ use ringlite_replica::{
         SessionOptions, Source, StopReason, Work,
     },
 };
-use ringlite_runtime::statements::Totals;
+use ringlite_statistics::Totals;
 use ringlite_users::Users;
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};

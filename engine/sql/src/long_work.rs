@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{DatabaseId, Error, request::SessionId};
-use ringlite_runtime::statements::RunningStatement;
+use ringlite_statistics::RunningStatement;
 
 use super::Sql;
 use super::schemas::SessionDatabase;

@@ -8,7 +8,7 @@ use ringlite_replica::{
     request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, StopReason},
     rows::{RowBatch, Value},
 };
-use ringlite_runtime::statements::RunningStatement;
+use ringlite_statistics::RunningStatement;
 use ringlite_vfs::Database;
 use rusqlite::ffi;
 

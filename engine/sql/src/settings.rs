@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_raft::FormatLevel;
 use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
-use ringlite_runtime::statements::Totals;
+use ringlite_statistics::Totals;
 
 use super::functions::Functions;
 use crate::changes::epochs::Tenure;

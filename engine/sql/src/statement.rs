@@ -20,7 +20,7 @@ use calls::OpenCall;
 use inspection::{Inspection, RECOMPILATIONS_MAX};
 pub(super) use internal::{InternalStatements, literal};
 use ringlite_replica::{Error, rows::Column};
-use ringlite_runtime::statements::Meter;
+use ringlite_statistics::Meter;
 use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 pub(super) use companion::Waiting;
 use notes::Notes;
 use ringlite_replica::{Error, request::StopReason};
-use ringlite_runtime::statements::Tracker;
+use ringlite_statistics::Tracker;
 use ringlite_vfs::{DiskWait, Missing};
 use rusqlite::{InterruptHandle, ffi};
 use states::{Caller, Changes, CommitPhase, State, WriteAccess};

@@ -19,6 +19,7 @@ const CRATES: &[&str] = &[
     "ringlite-replica",
     "ringlite-users",
     "ringlite-runtime",
+    "ringlite-statistics",
     "ringlite-store",
     "ringlite-log",
     "ringlite-protocol",

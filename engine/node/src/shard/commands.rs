@@ -20,7 +20,7 @@ use ringlite_protocol::backup_head::BackupHead;
 use ringlite_runtime::executor::{self, Receiver, Sender, TaskStall};
 use ringlite_runtime::slow_commits::SlowCommits;
 use ringlite_runtime::stages::StageTimes;
-use ringlite_runtime::statements::RunningStatement;
+use ringlite_statistics::RunningStatement;
 
 /// A command for a shard's event loop.
 #[expect(

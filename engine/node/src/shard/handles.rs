@@ -19,8 +19,8 @@ use super::readers::Readers;
 use super::watches::Watchers;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
-use ringlite_runtime::statements::Totals;
 use ringlite_sql::functions::Functions;
+use ringlite_statistics::Totals;
 use ringlite_users::{Permissions, Users};
 
 /// The handle of one shard.

@@ -6,8 +6,8 @@ use ringlite_protocol::Principal;
 use ringlite_replica::request::Account;
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
-use ringlite_runtime::statements::{RunningStatement, StatementTotal};
 use ringlite_sql::Cancelled;
+use ringlite_statistics::{RunningStatement, StatementTotal};
 
 use super::Shard;
 use super::commands::ShardCommand;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringlite_replica::request::{Executed, SessionCounts};
 use ringlite_replica::{DatabaseId, Error, Positions};
-use ringlite_runtime::statements::Tracker;
+use ringlite_statistics::Tracker;
 use ringlite_vfs::Database;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};

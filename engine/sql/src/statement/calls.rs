@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringlite_replica::request::Account;
-use ringlite_runtime::statements::{CallEnd, Meter};
+use ringlite_statistics::{CallEnd, Meter};
 use ringlite_syntax::normalise::{fingerprint, normalise};
 use rusqlite::ffi;
 

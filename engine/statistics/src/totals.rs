@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::printable::shorten;
+use ringlite_runtime::printable::shorten;
 
 const ENTRIES_MAX: usize = 2_000;
 /// How many entries are evicted together, since each eviction ranks all of them.

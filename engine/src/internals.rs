@@ -39,7 +39,7 @@ pub fn manifest(bytes: &[u8]) {
 /// Reads a stored batch of changes, a cursor, and the PRAGMAs of a stream.
 #[cfg(feature = "fuzzing")]
 pub fn changes(bytes: &[u8]) {
-    use ringlite_sql::changes::{ChangeBatch, codec, configuration::Command};
+    use ringlite_changes::{ChangeBatch, codec, configuration::Command};
     if let Some(changes) = codec::decode(bytes, |_| codec::decode_table(bytes).map(Into::into)) {
         ChangeBatch::new(None, 0, std::time::UNIX_EPOCH, true, changes).to_json();
     }

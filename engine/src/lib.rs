@@ -51,6 +51,9 @@ pub use ringlite_api::{
 };
 #[doc(hidden)]
 pub use ringlite_api::{Parameters, Transaction};
+pub use ringlite_changes::{
+    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
+};
 pub use ringlite_client::{Client, ClientError, ClientOptions};
 pub use ringlite_log::StorageError;
 pub use ringlite_node::local_cluster;
@@ -67,9 +70,6 @@ pub use ringlite_runtime::slow_commits::SlowCommits;
 pub use ringlite_runtime::stages::{Stage, StageTimes};
 pub use ringlite_runtime::tls::{TlsError, TlsFiles};
 pub use ringlite_session::{ChangeStart, InterruptHandle};
-pub use ringlite_sql::changes::{
-    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
-};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;

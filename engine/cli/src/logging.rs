@@ -74,7 +74,7 @@ fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Disp
 
 /// The modules of `ringlite_node` that have moved to other crates, with their targets there.
 const MOVED_MODULES: [(&str, &str); 10] = [
-    ("changes", "ringlite_sql::changes"),
+    ("changes", "ringlite_changes"),
     ("client", "ringlite_client"),
     ("executor", "ringlite_runtime::executor"),
     ("machine", "ringlite_runtime::machine"),

@@ -1,9 +1,9 @@
 //! Keeps change capture on when `ringlite restore` replaces a database.
 
+use ringlite_changes::TABLE;
+use ringlite_changes::configuration::Configuration;
 use ringlite_client::{ClientError, SourceFile};
 use ringlite_replica::rows::Value;
-use ringlite_sql::changes::TABLE;
-use ringlite_sql::changes::configuration::Configuration;
 use tempfile::TempPath;
 
 use super::Nodes;

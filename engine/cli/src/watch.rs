@@ -4,9 +4,9 @@ use std::error::Error;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
+use ringlite_changes::ChangeCursor;
 use ringlite_runtime::printable;
 use ringlite_runtime::tls::TlsFiles;
-use ringlite_sql::changes::ChangeCursor;
 use ureq::Agent;
 use ureq::tls::TlsConfig;
 

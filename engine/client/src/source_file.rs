@@ -12,9 +12,9 @@ use rusqlite::{Connection, OpenFlags};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::ClientError;
+use ringlite_changes::configuration::Configuration;
+use ringlite_changes::restore;
 use ringlite_runtime::whole_file::reject_journal_or_wal;
-use ringlite_sql::changes::configuration::Configuration;
-use ringlite_sql::changes::restore;
 
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 

@@ -14,10 +14,10 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderMap, HeaderValue};
+use ringlite_changes::{ChangeBatch, ChangeCursor};
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker};
-use ringlite_sql::changes::{ChangeBatch, ChangeCursor};
 use ringlite_users::Permissions;
 use serde_json::json;
 

@@ -11,13 +11,13 @@ use futures_lite::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use ringlite_changes::restore::add_stream;
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::file_header::{self, HEADER_BYTES};
 use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{WatchedDatabase, WriteId, on_worker};
-use ringlite_sql::changes::restore::add_stream;
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_lite::future::block_on;
+use ringlite_changes::configuration::Configuration;
+use ringlite_changes::log::ChangeLog;
+use ringlite_changes::tables::{self, Captured, log_error, malformed};
+use ringlite_changes::{ChangeBatch, ChangeCursor, codec};
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::shard::watches::{Rise, Watcher};
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{BusyReason, Error, Result};
-use ringlite_sql::changes::configuration::Configuration;
-use ringlite_sql::changes::log::ChangeLog;
-use ringlite_sql::changes::tables::{self, Captured, log_error, malformed};
-use ringlite_sql::changes::{ChangeBatch, ChangeCursor, codec};
 use ringlite_sql::memory::{Reservation, reading_committed};
 use rusqlite::ffi;
 

@@ -28,7 +28,7 @@ use super::statement::{CapturePragma, Control, Special};
 use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
-use crate::changes::configuration::Command;
+use ringlite_changes::configuration::Command;
 use ringlite_users::Permissions;
 
 /// The number of actions between two checks whether the run must pause or stop. Most statements

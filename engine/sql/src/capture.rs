@@ -28,9 +28,9 @@ use super::counts::Counts;
 use super::joint_commit::JointCommits;
 use super::settings::Environment;
 use super::statement::{InternalStatements, Statement};
-use crate::changes::TRANSACTION_TABLE;
-use crate::changes::log::ChangeLog;
-use crate::changes::tables::{Captured, Queries};
+use ringlite_changes::TRANSACTION_TABLE;
+use ringlite_changes::log::ChangeLog;
+use ringlite_changes::tables::{Captured, Queries};
 
 /// The capture of one connection. It exists once one of its databases may have a change stream.
 pub(super) struct Recorder {

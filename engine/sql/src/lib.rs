@@ -17,7 +17,6 @@ mod access;
 mod authorizer;
 pub mod borrowed_connection;
 mod capture;
-pub mod changes;
 mod coroutine;
 mod counts;
 mod databases;

@@ -7,8 +7,8 @@
 //! effect, and an application written for plain SQLite can start. A PRAGMA that would not have its
 //! documented effect is rejected with the reason.
 
-use crate::changes::configuration::{Command, DELIVERED};
 use crate::limits::cache_bytes_max;
+use ringlite_changes::configuration::{Command, DELIVERED};
 use ringlite_users::Permissions;
 
 /// The decision on a PRAGMA.

@@ -13,7 +13,7 @@ use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
 use ringlite_statistics::Totals;
 
 use super::functions::Functions;
-use crate::changes::epochs::Tenure;
+use ringlite_changes::epochs::Tenure;
 
 /// The values that a PRAGMA accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]

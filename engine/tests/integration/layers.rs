@@ -20,6 +20,7 @@ const CRATES: &[&str] = &[
     "ringlite-users",
     "ringlite-runtime",
     "ringlite-statistics",
+    "ringlite-changes",
     "ringlite-store",
     "ringlite-log",
     "ringlite-protocol",

@@ -6,9 +6,9 @@ mod resynchronisation;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use ringlite_changes::{ChangeBatch, ChangeCursor};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{ChangeReader, ChangeStart, StreamProgress, poll_until};
-use ringlite_sql::changes::{ChangeBatch, ChangeCursor};
 
 use super::failure::{Failure, Result};
 use super::health::Activity;

@@ -4,8 +4,8 @@ use std::io::{self, BufRead, Write};
 use std::rc::Rc;
 
 use data_encoding::BASE64;
+use ringlite_changes::{ChangedRow, put_value};
 use ringlite_replica::rows::Value;
-use ringlite_sql::changes::{ChangedRow, put_value};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -11,8 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use ringlite_changes::{Change, ChangeCursor, ChangedTable};
 use ringlite_replica::rows::Value;
-use ringlite_sql::changes::{Change, ChangeCursor, ChangedTable};
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_syntax::table_change::TableChange;
 use rusqlite::types::Type;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use ringlite_changes::ChangeCursor;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::Error;
 use ringlite_session::{
     ChangeReader, ChangeStart, Router, ShardClient, StreamProgress, WatchedDatabase,
 };
-use ringlite_sql::changes::ChangeCursor;
 use ringlite_syntax::literal::quoted;
 use serde_json::json;
 use tempfile::SpooledTempFile;

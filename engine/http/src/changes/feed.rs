@@ -5,10 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
+use ringlite_changes::ChangeCursor;
 use ringlite_node::shard::handles::Shards;
 use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, Polled};
-use ringlite_sql::changes::ChangeCursor;
 
 use super::super::bodies::SLICE_BYTES;
 use super::events::{self, Event};

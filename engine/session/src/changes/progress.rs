@@ -1,10 +1,10 @@
 //! The extent of a database's stream, and what the webhook has stored there.
 
+use ringlite_changes::epochs::Cursors;
+use ringlite_changes::tables::{self, Queries as _};
+use ringlite_changes::{ChangeCursor, TABLE};
 use ringlite_replica::Result;
 use ringlite_replica::rows::Value;
-use ringlite_sql::changes::epochs::Cursors;
-use ringlite_sql::changes::tables::{self, Queries as _};
-use ringlite_sql::changes::{ChangeCursor, TABLE};
 
 use super::WatchedDatabase;
 use super::reading::unsigned;

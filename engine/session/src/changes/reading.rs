@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringlite_changes::epochs::Cursors;
+use ringlite_changes::tables::{Queries, malformed};
+use ringlite_changes::{Change, ChangeBatch, ChangeCursor, ChangedTable, TABLE, codec};
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
-use ringlite_sql::changes::epochs::Cursors;
-use ringlite_sql::changes::tables::{Queries, malformed};
-use ringlite_sql::changes::{Change, ChangeBatch, ChangeCursor, ChangedTable, TABLE, codec};
 use ringlite_sql::direct::Direct;
 
 /// A larger batch is read alone, and only once there is memory for it.

@@ -4,9 +4,9 @@ use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::{Connection, ffi};
 
-use crate::changes::configuration::Command;
 use crate::pragmas::switches_auto_vacuum_on;
 use crate::settings::Setting;
+use ringlite_changes::configuration::Command;
 
 /// The state of a connection that application code is using.
 pub(crate) struct Exposure {

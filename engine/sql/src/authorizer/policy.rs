@@ -10,7 +10,6 @@ use rusqlite::ffi;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::{Call, Denial};
-use crate::changes;
 use crate::pragmas::{self, PragmaVerdict};
 
 const RESERVED: &str = "only the node may change _ringlite_changes and _ringlite_transaction: see \
@@ -160,14 +159,16 @@ fn touches_reserved(call: Call, context: &AuthContext<'_>) -> bool {
     match context.action {
         // A running VACUUM copies the table.
         AuthAction::CreateTable { table_name } | AuthAction::Insert { table_name } => {
-            changes::is_reserved(table_name)
+            ringlite_changes::is_reserved(table_name)
                 && (call == Call::Prepare || context.accessor.is_some())
         }
         // Only the change table is protected here. A table with the other reserved name can only be
         // a user's, from an older version, and must be removable.
         AuthAction::DropTable { table_name }
         | AuthAction::AlterTable { table_name, .. }
-        | AuthAction::Delete { table_name } => table_name.eq_ignore_ascii_case(changes::TABLE),
+        | AuthAction::Delete { table_name } => {
+            table_name.eq_ignore_ascii_case(ringlite_changes::TABLE)
+        }
         AuthAction::Update {
             table_name: name, ..
         }
@@ -185,7 +186,7 @@ fn touches_reserved(call: Call, context: &AuthContext<'_>) -> bool {
         }
         | AuthAction::CreateTempTrigger {
             table_name: name, ..
-        } => changes::is_reserved(name),
+        } => ringlite_changes::is_reserved(name),
         _ => false,
     }
 }

@@ -9,8 +9,8 @@ use rusqlite::{Connection, ffi};
 
 use super::Recorder;
 use super::transaction_table::Link;
-use crate::changes::tables::{Layout, StoredColumn, log_error};
 use crate::text_functions::zero_blob::HAS_HOOK;
+use ringlite_changes::tables::{Layout, StoredColumn, log_error};
 
 type Hook = unsafe extern "C" fn(*mut c_void, *mut ffi::sqlite3, c_int, Name, Name, i64, i64);
 type Name = *const c_char;

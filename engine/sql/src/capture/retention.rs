@@ -3,11 +3,11 @@
 use ringlite_replica::Result;
 
 use super::reserved_table::Table;
-use crate::changes::codec::LAYOUT_IDS;
-use crate::changes::configuration::Configuration;
-use crate::changes::epochs::{self, Epoch};
-use crate::changes::tables::{DEFINITION, Queries as _};
 use crate::statement::InternalStatements;
+use ringlite_changes::codec::LAYOUT_IDS;
+use ringlite_changes::configuration::Configuration;
+use ringlite_changes::epochs::{self, Epoch};
+use ringlite_changes::tables::{DEFINITION, Queries as _};
 
 /// Deleting a batch writes about this much at most. Its overflow pages are only freed.
 const LEAF_BYTES: i64 = 4096;

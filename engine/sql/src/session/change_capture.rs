@@ -20,12 +20,12 @@ use super::exposure::error_of;
 use super::rebuild::new_name;
 use super::savepoint::atomically;
 use crate::capture::{Recorder, Table};
-use crate::changes::configuration::Command;
-use crate::changes::tables::Captured;
-use crate::changes::{self, TABLE, TRANSACTION_TABLE};
 use crate::schemas::SessionDatabase;
 use crate::statement::{CapturePragma, Statement, Step, renew_schema};
 use crate::subject::Subject;
+use ringlite_changes::configuration::Command;
+use ringlite_changes::tables::Captured;
+use ringlite_changes::{TABLE, TRANSACTION_TABLE};
 
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_micros(500);
@@ -283,7 +283,7 @@ fn check_capture_is_possible(connection: &SessionConnection) -> Result<()> {
 fn check_new_name(statement: &Statement) -> Result<()> {
     let is_alter = matches!(statement.subject(), Some(Subject::AlterTable(_)));
     let name = is_alter.then(|| new_name(&statement.text()?)).flatten();
-    match name.filter(|name| changes::is_reserved(name)) {
+    match name.filter(|name| ringlite_changes::is_reserved(name)) {
         Some(name) => Err(rejected(format!("the name {name} is reserved"))),
         None => Ok(()),
     }

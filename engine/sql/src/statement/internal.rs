@@ -8,7 +8,7 @@ use rusqlite::types::ValueRef;
 
 use super::{Statement, Step};
 use crate::authorizer::Call;
-use crate::changes::tables::Queries;
+use ringlite_changes::tables::Queries;
 
 /// Runs statements that need no permissions, and that bypass the session's bookkeeping.
 #[derive(Clone)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ringlite_sql::changes::Change;
+use ringlite_changes::Change;
 use ringlite_syntax::table_change::TableChange;
 use rusqlite::params;
 

@@ -68,7 +68,7 @@ impl ChangeLog {
     }
 
     /// Appends a row change. At least one of the rows must be given.
-    pub(crate) fn push_rows(
+    pub fn push_rows(
         &mut self,
         table: &Arc<ChangedTable>,
         old: Option<RowRef<'_>>,
@@ -93,7 +93,7 @@ impl ChangeLog {
     }
 
     /// Appends a schema change.
-    pub(crate) fn push_schema(&mut self, table: &str, sql: &str) -> io::Result<()> {
+    pub fn push_schema(&mut self, table: &str, sql: &str) -> io::Result<()> {
         self.begin_change()?;
         codec::put_schema(&mut self.tail, table, sql);
         Ok(())

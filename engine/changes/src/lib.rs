@@ -1,5 +1,12 @@
-//! Row changes: their types, and how a database stores them. This crate's `capture` module records
-//! them, and the session layer reads them.
+//! The row changes of change capture: their types, and how a database stores them. The SQL layer
+//! records them, and the session layer reads them.
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
+
+#![forbid(unsafe_code)]
+
+#[macro_use(warn)]
+extern crate ringlite_runtime;
 
 pub mod codec;
 pub mod configuration;
@@ -22,7 +29,7 @@ pub use self::json::put_value;
 /// The reserved table of a database whose changes are captured.
 pub const TABLE: &str = "_ringlite_changes";
 /// The virtual table through which the capture takes part in a transaction.
-pub(crate) const TRANSACTION_TABLE: &str = "_ringlite_transaction";
+pub const TRANSACTION_TABLE: &str = "_ringlite_transaction";
 
 /// Whether a name is one of the two reserved table names.
 pub fn is_reserved(name: &str) -> bool {

@@ -18,7 +18,7 @@ use ringlite_runtime::boot_clock;
 
 /// The ids of epochs in the reserved table. Each is the start of this range plus the epoch's first
 /// batch.
-pub(crate) const IDS: Range<i64> = -(1 << 62)..-(1 << 61);
+pub const IDS: Range<i64> = -(1 << 62)..-(1 << 61);
 /// A larger step of the wall clock begins a new epoch.
 const STEP_MAX_MS: u64 = 250;
 const NS_PER_MS: i64 = 1_000_000;
@@ -29,27 +29,27 @@ fn boot_ns() -> i64 {
 
 /// A shard's current period of leadership.
 #[derive(Default)]
-pub(crate) struct Tenure {
+pub struct Tenure {
     cluster: AtomicU64,
     since_ns: AtomicI64,
 }
 
 impl Tenure {
     /// Begins a new period.
-    pub(crate) fn begin(&self) {
+    pub fn begin(&self) {
         self.since_ns.store(boot_ns(), Relaxed);
     }
 
-    pub(crate) fn cluster(&self) -> u64 {
+    pub fn cluster(&self) -> u64 {
         self.cluster.load(Relaxed)
     }
 
-    pub(crate) fn set_cluster(&self, cluster: u64) {
+    pub fn set_cluster(&self, cluster: u64) {
         self.cluster.store(cluster, Relaxed);
     }
 
     /// The current time, for the stream with this origin.
-    pub(crate) fn now(&self, origin: ChangeCursor) -> Now {
+    pub fn now(&self, origin: ChangeCursor) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         Now {
             origin: origin.stream,
@@ -63,32 +63,32 @@ impl Tenure {
 
 /// A reading of the leader's clocks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
+pub struct Now {
     origin: u64,
     boot: u64,
     leader_since_ns: i64,
     boot_ms: i64,
-    pub(crate) wall_ms: i64,
+    pub wall_ms: i64,
 }
 
 /// An epoch, stored as JSON. `docs/FORMAT.md` explains the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Epoch {
+pub struct Epoch {
     /// Its first batch. 0 stands for the batches from before the first epoch.
     #[serde(skip)]
-    pub(crate) first: u64,
+    pub first: u64,
     origin: u64,
     tag: u64,
     boot: u64,
     leader_since_ns: i64,
-    pub(crate) start_ms: i64,
+    pub start_ms: i64,
     boot_offset_ms: i64,
-    pub(crate) wall_offset_ms: i64,
+    pub wall_offset_ms: i64,
 }
 
 impl Epoch {
     /// The batches from before the first epoch. Their cursors have no tag.
-    pub(crate) fn untagged(now: &Now) -> Self {
+    pub fn untagged(now: &Now) -> Self {
         Self {
             origin: now.origin,
             ..Self::default()
@@ -96,7 +96,7 @@ impl Epoch {
     }
 
     /// Reads the id and the data of a row.
-    pub(crate) fn of_row(row: &[Value]) -> Result<Self> {
+    pub fn of_row(row: &[Value]) -> Result<Self> {
         let [Value::Integer(id), Value::Text(json)] = row else {
             return Err(malformed());
         };
@@ -107,12 +107,12 @@ impl Epoch {
     }
 
     /// The id of its row in the reserved table.
-    pub(crate) fn id(&self) -> i64 {
+    pub fn id(&self) -> i64 {
         IDS.start + self.first.cast_signed()
     }
 
     /// Whether a batch that is stored now belongs to this epoch.
-    pub(crate) fn continues(&self, now: &Now) -> bool {
+    pub fn continues(&self, now: &Now) -> bool {
         let by_wall_clock = now.wall_ms.saturating_add(self.wall_offset_ms);
         (self.origin, self.boot, self.leader_since_ns)
             == (now.origin, now.boot, now.leader_since_ns)
@@ -121,7 +121,7 @@ impl Epoch {
 
     /// The stream clock, if this is the newest epoch and the newest batch has the time `last_ms`.
     /// Where the elapsed time is unknown, it counts the least that can have passed.
-    pub(crate) fn clock_ms(&self, now: &Now, last_ms: i64) -> i64 {
+    pub fn clock_ms(&self, now: &Now, last_ms: i64) -> i64 {
         let led_ms = match self.origin == now.origin {
             true => now.boot_ms - now.leader_since_ns / NS_PER_MS,
             // The database may have been restored a moment ago.
@@ -137,7 +137,7 @@ impl Epoch {
 
     /// The epoch after this one. Its arguments are those of [`Epoch::clock_ms`].
     #[must_use]
-    pub(crate) fn successor(&self, first: u64, now: &Now, last_ms: i64) -> Self {
+    pub fn successor(&self, first: u64, now: &Now, last_ms: i64) -> Self {
         let start_ms = self.clock_ms(now, last_ms);
         Self {
             first,

@@ -19,7 +19,7 @@ const SCHEMA: u8 = 5;
 const LAYOUT: u8 = 6;
 
 /// The ids of the reserved table's rows that hold a `TABLE` record for several batches.
-pub(crate) const LAYOUT_IDS: Range<i64> = -(1 << 61)..-(1 << 60);
+pub const LAYOUT_IDS: Range<i64> = -(1 << 61)..-(1 << 60);
 
 /// The types of values.
 const NULL: u8 = 0;
@@ -31,10 +31,10 @@ const BLOB: u8 = 4;
 const UNCHANGED: u8 = 5;
 
 /// A rowid, if the table has one, and a value for each column.
-pub(crate) type RowRef<'a> = (Option<i64>, &'a [ValueRef<'a>]);
+pub type RowRef<'a> = (Option<i64>, &'a [ValueRef<'a>]);
 
 /// Appends the record that describes a table.
-pub(crate) fn put_table(out: &mut Vec<u8>, table: &ChangedTable) {
+pub fn put_table(out: &mut Vec<u8>, table: &ChangedTable) {
     out.extend([TABLE, u8::from(table.has_rowid)]);
     put_bytes(out, table.name.as_bytes());
     put_number(out, table.columns.len() as u64);
@@ -44,7 +44,7 @@ pub(crate) fn put_table(out: &mut Vec<u8>, table: &ChangedTable) {
 }
 
 /// Replaces the record of [`put_table`] from `start` on with a reference, and returns its id.
-pub(crate) fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
+pub fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
     let id = LAYOUT_IDS.start + (xxh3_64(&out[start..]) >> 4).cast_signed();
     out.truncate(start);
     out.push(LAYOUT);
@@ -53,14 +53,14 @@ pub(crate) fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
 }
 
 /// Appends the record of a schema change.
-pub(crate) fn put_schema(out: &mut Vec<u8>, table: &str, sql: &str) {
+pub fn put_schema(out: &mut Vec<u8>, table: &str, sql: &str) {
     out.push(SCHEMA);
     put_bytes(out, table.as_bytes());
     put_bytes(out, sql.as_bytes());
 }
 
 /// Appends the record of a row change. At least one of the rows must be given.
-pub(crate) fn put_rows(out: &mut Vec<u8>, old: Option<RowRef<'_>>, new: Option<RowRef<'_>>) {
+pub fn put_rows(out: &mut Vec<u8>, old: Option<RowRef<'_>>, new: Option<RowRef<'_>>) {
     out.push(match (old, new) {
         (None, _) => INSERT,
         (_, None) => DELETE,

@@ -35,7 +35,7 @@ impl Default for Configuration {
 
 impl Configuration {
     /// Whether a table is captured.
-    pub(crate) fn captures(&self, table: &str) -> bool {
+    pub fn captures(&self, table: &str) -> bool {
         let is_listed = |names: &Vec<String>| names.iter().any(|it| it.eq_ignore_ascii_case(table));
         self.tables.as_ref().is_none_or(is_listed)
     }
@@ -64,11 +64,11 @@ pub enum Command {
 const CAPTURE: &str = "capture_changes";
 const RETENTION: &str = "change_retention";
 /// The PRAGMA with which the webhook records its progress.
-pub(crate) const DELIVERED: &str = "changes_delivered";
+pub const DELIVERED: &str = "changes_delivered";
 
 impl Command {
     /// Whether a PRAGMA is about the change stream.
-    pub(crate) fn is_pragma(name: &str) -> bool {
+    pub fn is_pragma(name: &str) -> bool {
         is_one_of(name, &[CAPTURE, RETENTION, DELIVERED])
     }
 

@@ -14,7 +14,7 @@ use super::log::ChangeLog;
 use super::{ChangeCursor, ChangedTable, TABLE};
 
 /// The columns of the reserved table. `docs/FORMAT.md` explains them.
-pub(crate) const DEFINITION: &str = "(id INTEGER PRIMARY KEY, first_id INTEGER, is_last INTEGER, \
+pub const DEFINITION: &str = "(id INTEGER PRIMARY KEY, first_id INTEGER, is_last INTEGER, \
     time INTEGER, total_bytes INTEGER, data BLOB)";
 
 /// A connection in a transaction.
@@ -53,17 +53,17 @@ pub fn delivered(queries: &dyn Queries) -> Result<Option<ChangeCursor>> {
 }
 
 /// A captured table.
-pub(crate) struct Layout {
-    pub(crate) table: Arc<ChangedTable>,
-    pub(crate) columns: Vec<StoredColumn>,
+pub struct Layout {
+    pub table: Arc<ChangedTable>,
+    pub columns: Vec<StoredColumn>,
     sql: String,
 }
 
 /// How SQLite stores a column of a captured table.
-pub(crate) struct StoredColumn {
+pub struct StoredColumn {
     /// Counts the generated columns too.
-    pub(crate) number: i32,
-    pub(crate) has_real_affinity: bool,
+    pub number: i32,
+    pub has_real_affinity: bool,
     /// Its type and its default, as in a CREATE TABLE.
     definition: (String, String),
     default: OnceLock<Value>,
@@ -72,7 +72,7 @@ pub(crate) struct StoredColumn {
 impl StoredColumn {
     /// Its value in a row that was written before ALTER TABLE added it. A scratch database applies
     /// the affinity.
-    pub(crate) fn value_if_missing(&self) -> &Value {
+    pub fn value_if_missing(&self) -> &Value {
         let (kind, default) = &self.definition;
         let evaluate = |default: &str| {
             let scratch = Connection::open_in_memory()?;
@@ -92,7 +92,7 @@ impl StoredColumn {
 pub struct Captured {
     /// The database's capture settings.
     pub configuration: Configuration,
-    pub(crate) tables: BTreeMap<String, Arc<Layout>>,
+    pub tables: BTreeMap<String, Arc<Layout>>,
     /// The table and the statement of each of their indexes, by name.
     indexes: BTreeMap<String, (String, String)>,
 }
@@ -120,10 +120,7 @@ pub fn configuration(queries: &dyn Queries, schema: &str) -> Result<Option<Confi
 }
 
 /// The tables of a schema whose changes SQLite reports, and whether each has rowids.
-pub(crate) fn ordinary_tables(
-    queries: &dyn Queries,
-    schema: &str,
-) -> Result<BTreeMap<String, bool>> {
+pub fn ordinary_tables(queries: &dyn Queries, schema: &str) -> Result<BTreeMap<String, bool>> {
     let all =
         format!("SELECT name, rootpage, sql FROM {schema}.sqlite_schema WHERE type = 'table'");
     let all = queries.rows(&all)?;
@@ -194,7 +191,7 @@ impl Captured {
 
     /// The configuration that keeps a listed table captured, if the statement has renamed one. The
     /// old name stays, since a table rebuild may later create a new table with it.
-    pub(crate) fn configuration_after(&self, statement: &str) -> Option<Configuration> {
+    pub fn configuration_after(&self, statement: &str) -> Option<Configuration> {
         let (old, action) = alteration(statement)?;
         let new = match Vec::from_iter(tokens(action).take(3))[..] {
             [rename, to, new] if is_one_of(rename, &["RENAME"]) && is_one_of(to, &["TO"]) => new,
@@ -247,7 +244,7 @@ impl Captured {
     /// Logs the changes that a statement has made since `before`. A table that becomes captured is
     /// created with its rows, and one that stops being captured is dropped, so that a copy stays
     /// complete.
-    pub(crate) fn log_differences(
+    pub fn log_differences(
         &self,
         before: &Self,
         statement: &str,

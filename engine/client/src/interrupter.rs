@@ -2,9 +2,10 @@
 
 use std::io::Write as _;
 use std::net::Shutdown;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use ringlite_protocol::Request;
+use ringlite_runtime::lock;
 use ringlite_runtime::tls::BlockingStream;
 
 /// Cancels the request in flight on a connection, from any thread.
@@ -63,6 +64,6 @@ impl Interrupter {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hyper::header;
 use hyper::http::request::Parts;
 use ringlite_node::server::Place;
 use ringlite_replica::shard_of;
+use ringlite_runtime::lock;
 
 use super::admission::Caller;
 use super::client_socket::DetachedSocket;
@@ -93,7 +94,7 @@ impl Executors {
     }
 
     fn shards(&self) -> MutexGuard<'_, BTreeMap<u32, flume::Sender<Arrival>>> {
-        self.shards.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shards)
     }
 }
 

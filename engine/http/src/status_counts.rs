@@ -1,9 +1,10 @@
 //! Counts the responses of all executors by status code.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hyper::StatusCode;
+use ringlite_runtime::lock;
 
 /// The counters of a node. Each executor has its own, so that shards do not contend for a lock.
 #[derive(Default)]
@@ -34,8 +35,4 @@ impl StatusCounter {
     pub(super) fn count(&self, status: StatusCode) {
         *lock(&self.0).entry(status.as_u16()).or_default() += 1;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

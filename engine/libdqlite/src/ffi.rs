@@ -8,10 +8,11 @@ use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use ringlite_raft::MemberRole;
+use ringlite_runtime::lock;
 
 use crate::{Error, ListedMember, Node, Result};
 
@@ -31,10 +32,6 @@ struct Handle {
 }
 
 type Connect = unsafe extern "C" fn(*mut c_void, *const c_char, *mut c_int) -> c_int;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl Handle {
     /// Runs `work`, and returns its result code.

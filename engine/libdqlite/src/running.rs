@@ -2,12 +2,13 @@
 //! application only knows its socket, and notices nothing but closed connections.
 
 use std::fs::File;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use ringlite::{Node, NodeBuilder};
 use ringlite_log::set_aside;
 use ringlite_node::startup::NodeSettings;
+use ringlite_runtime::lock;
 
 use crate::socket::{self, Bound};
 use crate::{Error, Result};
@@ -89,8 +90,4 @@ fn supervise(
             started.inspect_err(|error| error!("cannot follow the recovery: {}", error.message))?;
         *stopper = Box::new(node.stopper());
     }
-}
-
-fn lock(stopper: &Stopper) -> MutexGuard<'_, Option<Box<dyn Fn() + Send>>> {
-    stopper.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,9 +7,10 @@
 //! positions and change cursors contain them.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ringlite_runtime::executor;
+use ringlite_runtime::lock;
 
 use super::cluster_id::with_branch;
 use super::{Identity, StorageError, directory};
@@ -65,7 +66,7 @@ impl Branch {
     ) -> Result<(), StorageError> {
         let (branch, mut identity) = (Arc::clone(self), identity.clone());
         let enter = move || {
-            let _saving = branch.saving.lock().unwrap_or_else(PoisonError::into_inner);
+            let _saving = lock(&branch.saving);
             if branch.cluster().is_none() {
                 identity.change_cluster(cluster);
                 identity.save(&branch.root)?;
@@ -78,7 +79,7 @@ impl Branch {
 
     /// Saves an identity that was loaded at the node's start, with the current cluster id.
     pub(super) fn save(&self, identity: &mut Identity) -> Result<(), StorageError> {
-        let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _saving = lock(&self.saving);
         if let Some(cluster) = self.cluster() {
             identity.change_cluster(cluster);
         }

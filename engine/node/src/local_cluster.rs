@@ -8,8 +8,9 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use ringlite_runtime::lock;
 use rustix::net;
 
 use crate::startup::settings::{CONFIG_VARIABLE, SETTINGS};
@@ -263,7 +264,7 @@ fn probe(port: u16) -> rustix::io::Result<()> {
 /// If there are not enough free ports.
 pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     static RESERVED: Mutex<Option<Ports>> = Mutex::new(None);
-    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = lock(&RESERVED);
     let ports = reserved.get_or_insert_with(|| {
         // Consecutive processes start far apart, so that they do not meet each other's leftovers.
         let offset = std::process::id().wrapping_mul(997) % u32::from(PORTS.end - PORTS.start);

@@ -15,11 +15,12 @@ mod tests;
 
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 pub use frame::InvalidFrame;
+use ringlite_runtime::lock;
 use state::State;
 
 /// The most calls that a link has in flight.
@@ -116,7 +117,7 @@ impl Link {
     }
 
     fn lock(&self) -> Locked<'_> {
-        Locked(Some(self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        Locked(Some(lock(&self.0)))
     }
 
     fn handle(&self, id: u64) -> Call {

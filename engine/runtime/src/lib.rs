@@ -26,3 +26,11 @@ pub mod tls;
 pub mod transport;
 pub mod typed_input;
 pub mod whole_file;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex even if a panic has poisoned it, so that one panic does not cause others while
+/// the node stops.
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -9,13 +9,14 @@ mod repeats;
 
 use std::fmt;
 use std::panic::Location;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::Instant;
 
 pub use repeats::RepeatLimit;
 #[doc(hidden)]
 pub use tracing;
 
+use crate::lock;
 use crate::printable::{escape, shorten};
 
 const MESSAGE_CHARACTERS_MAX: usize = 1_200;
@@ -50,7 +51,7 @@ pub fn limit_repeats(message: fmt::Arguments<'_>) -> Option<String> {
     let (line, now) = (sanitise(message), Instant::now());
     let node = tracing::Span::current().id().map_or(0, |id| id.into_u64());
     let key = xxhash_rust::xxh3::xxh3_64_with_seed(line.as_bytes(), node);
-    let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warnings = lock(&WARNINGS);
     let equal = warnings.equal.admit(key, now)?;
     Some(
         match equal + warnings.similar.admit(Location::caller(), now)? {

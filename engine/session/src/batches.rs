@@ -25,13 +25,13 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
+use ringlite_runtime::lock;
 use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
 
 use crate::local_session::LocalSession;
-use crate::lock;
 use crate::machine::{Attempted, Failure};
 use crate::router::Router;
 use crate::shard_client::ShardClient;

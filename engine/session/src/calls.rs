@@ -12,9 +12,9 @@ use futures_lite::future::poll_once;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Reply, Work, WriteTag};
 use ringlite_replica::writes::WriteIds;
+use ringlite_runtime::lock;
 use ringlite_sql::settings::Settings;
 
-use crate::lock;
 use crate::machine::{
     Action, AfterLoss, Attempted, Call, ClientMachine, Delivery, Dispatch, Environment,
     TransactionStatus,

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::lock;
+use ringlite_runtime::lock;
 
 /// The closure's end.
 #[derive(Clone, Default)]

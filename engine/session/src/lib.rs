@@ -53,8 +53,6 @@ mod wire_session;
 mod workers;
 mod write_queue;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use batches::{
     BatchAdmission, BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession,
     StreamSession, errors, only_selects,
@@ -76,7 +74,3 @@ pub use session::{InterruptHandle, Session};
 pub use shard_client::{BackupStream, ShardClient};
 pub use transaction::Transaction;
 pub use workers::Mode;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -11,9 +11,9 @@ use futures_lite::future::block_on;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::lock;
 use ringlite_sql::direct::only_reads;
 
-use crate::lock;
 use crate::session::Session;
 use crate::transaction::Transaction;
 use crate::workers::Mode;

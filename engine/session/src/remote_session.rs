@@ -2,19 +2,18 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ringlite_node::shard::link::{
-    Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, Path, RunOptions,
-};
+use ringlite_client::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions};
+use ringlite_node::shard::link::Path;
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
 use ringlite_replica::request::TransactionState;
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::settings::Settings;
 
 use crate::calls::Outgoing;
 use crate::linked_client::LeaderFinder;
-use crate::lock;
 use crate::machine::{Attempted, Delivery, Destination, Failure};
 use crate::released::PooledSession;
 use crate::scope::{Scope, is_read};

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work, WriteTag};
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::settings::Settings;
 
 use crate::local_session::PendingReply;
-use crate::lock;
 use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId};
 use crate::route::Route;
 use crate::scope::Scope;

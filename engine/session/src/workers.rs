@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::lock;
 
 /// A worker thread ends after this long without a job.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -117,6 +118,6 @@ impl JobQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<VecDeque<Job>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

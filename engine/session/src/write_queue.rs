@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use ringlite_node::shard::pending_requests::SharedReply;
 use ringlite_replica::request::SessionOptions;
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 
 use crate::local_session::{LocalSession, PendingConnection, PendingReply};
-use crate::lock;
 use crate::scope::Scope;
 use crate::shard_client::ShardClient;
 

@@ -12,7 +12,7 @@ use std::ffi::{CStr, c_void};
 use std::mem::take;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicPtr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use column_names::ColumnNames;
 pub(super) use exposure::Exposure;
@@ -29,6 +29,7 @@ use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
 use ringlite_changes::configuration::Command;
+use ringlite_runtime::lock;
 use ringlite_users::Permissions;
 
 /// The number of actions between two checks whether the run must pause or stop. Most statements
@@ -389,10 +390,6 @@ type SharedState = Arc<Mutex<State>>;
 
 /// The name of the client data.
 const CLIENT_DATA: &CStr = c"ringlite authorizer";
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The state of a connection's authorizer, if [`install`] has added one.
 fn state_of(connection: &Connection) -> Option<&Mutex<State>> {

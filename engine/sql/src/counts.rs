@@ -2,8 +2,9 @@
 //! connection that has run its statements.
 
 use std::ffi::{CStr, c_int, c_void};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use ringlite_runtime::lock;
 use rusqlite::{Connection, ffi};
 
 use super::functions::Callback;
@@ -46,7 +47,7 @@ impl OwnCounts {
 
 impl Counts {
     fn offsets(&self) -> MutexGuard<'_, Offsets> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// The session's `changes()` and `total_changes()`.

@@ -4,7 +4,7 @@
 //! Rows are returned one by one, and the application may run other statements between them.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ringlite_replica::{
@@ -13,6 +13,7 @@ use ringlite_replica::{
     rows::{Column, RowBatch, Value},
     writes::WriteId,
 };
+use ringlite_runtime::lock;
 use rusqlite::ffi;
 
 use super::RunLimits;
@@ -57,7 +58,7 @@ impl Direct {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Begins a transaction that may write.

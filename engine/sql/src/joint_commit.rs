@@ -3,9 +3,10 @@
 use std::ffi::{CStr, c_int, c_uint, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringlite_replica::Error;
+use ringlite_runtime::lock;
 use ringlite_vfs::JointCommit;
 use rusqlite::{Connection, ffi};
 
@@ -54,7 +55,7 @@ impl JointCommits {
     }
 
     fn lock(&self) -> MutexGuard<'_, JointState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(super) fn has_attached(&self) -> bool {

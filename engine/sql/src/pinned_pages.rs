@@ -1,11 +1,12 @@
 //! The pages of a database as of one commit, for backups, digests and repairs on other threads.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::Error;
 use ringlite_replica::request::Digest;
+use ringlite_runtime::lock;
 use ringlite_vfs::{CommitPoint, Database, PageNumber, PageSize, StableCopy, VfsError};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -81,7 +82,7 @@ impl PinnedPages {
     }
 
     fn copy(&self) -> MutexGuard<'_, StableCopy> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.copy)
     }
 
     /// The applied index that the pages correspond to.

@@ -6,10 +6,11 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use ringlite_raft::FormatLevel;
 use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
+use ringlite_runtime::lock;
 use ringlite_statistics::Totals;
 
 use super::functions::Functions;
@@ -296,13 +297,11 @@ impl Environment {
     pub(super) fn end_leader_period(&self) {
         self.leader_period.fetch_add(1, Ordering::Relaxed);
         self.tenure.begin();
-        let clock = self.leader_clock.lock();
-        *clock.unwrap_or_else(PoisonError::into_inner) = LeaderClock::default();
+        *lock(&self.leader_clock) = LeaderClock::default();
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        let clock = self.leader_clock.lock();
-        clock.unwrap_or_else(PoisonError::into_inner).now()
+        lock(&self.leader_clock).now()
     }
 
     pub(super) fn format_level(&self) -> FormatLevel {

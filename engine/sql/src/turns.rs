@@ -2,8 +2,10 @@
 //! values, and password checks. Otherwise each would get a part of what it needs, and all fail.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use ringlite_runtime::lock;
 
 /// After this time the next one starts anyway, since the first may be waiting for it.
 const TURN_MAX: Duration = Duration::from_secs(2);
@@ -52,7 +54,7 @@ impl Queue {
 }
 
 fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&QUEUE)
 }
 
 /// A place in the queue. Dropping it ends the turn.

@@ -14,12 +14,13 @@ pub(super) mod thread_bound;
 use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicIsize, AtomicPtr, AtomicU8, AtomicU64, Ordering,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub(super) use companion::Waiting;
 use notes::Notes;
 use ringlite_replica::{Error, request::StopReason};
+use ringlite_runtime::lock;
 use ringlite_statistics::Tracker;
 use ringlite_vfs::{DiskWait, Missing};
 use rusqlite::{InterruptHandle, ffi};
@@ -385,11 +386,11 @@ impl Watch {
 
     /// The data that the run needs from the disk, if any. The file stays open while it is paused.
     pub(super) fn missing(&self) -> Option<Missing> {
-        *self.missing.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.missing)
     }
 
     fn set_missing(&self, missing: Option<Missing>) {
-        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = missing;
+        *lock(&self.missing) = missing;
     }
 
     /// Whether the run has left the event loop.
@@ -429,7 +430,7 @@ impl Watch {
     }
 
     fn caller(&self) -> MutexGuard<'_, Caller> {
-        self.caller.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.caller)
     }
 
     pub(super) fn has_attached(&self) -> bool {

@@ -15,6 +15,7 @@ use super::limits::{heap_bytes, heap_limit};
 use super::run::{Paused, Resumed, Returned};
 use super::watch::allocations;
 use super::watch::thread_bound::ExclusionRequest;
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::machine::priority;
 
@@ -143,7 +144,7 @@ struct Queue {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, Jobs> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.jobs)
     }
 
     /// Waits for the next run. `None` once the queue is closed and empty.

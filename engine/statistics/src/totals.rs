@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use ringlite_runtime::lock;
 use ringlite_runtime::printable::shorten;
 
 const ENTRIES_MAX: usize = 2_000;
@@ -232,7 +233,7 @@ impl Totals {
 
     /// The most expensive statements. This may block, so an event loop must not call it.
     pub fn report(&self) -> Vec<StatementTotal> {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = lock(&self.table);
         table.add_deferred();
         let entries = Vec::from_iter(table.entries.values().cloned());
         drop(table);

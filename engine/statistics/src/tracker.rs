@@ -1,9 +1,10 @@
 //! The statement that a connection is running, and the accounting of its calls.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use ringlite_runtime::lock;
 use serde::{Deserialize, Serialize};
 
 use super::totals::{Meter, Sample, Totals};
@@ -113,7 +114,7 @@ impl Tracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn add(&self, meter: &mut Meter, sample: Sample) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
@@ -13,6 +13,7 @@ use ringlite_node::startup::BackupSettings;
 use ringlite_protocol::status::BackupStatus;
 use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
+use ringlite_runtime::lock;
 use ringlite_store::{Store, StoreError, Version};
 
 use super::stopwatch::Stopwatch;
@@ -347,8 +348,4 @@ pub(super) fn try_in_parallel<Job: Send, Done: Send>(
         outcome = outcome.and(result.map(|it| done.push(it)));
     }
     (done, outcome)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

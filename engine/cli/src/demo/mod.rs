@@ -5,7 +5,7 @@ mod writers;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use ringlite_client::{Client, ClientError, ClientOptions, DatabaseDigest};
 use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_replica::rows::Value;
+use ringlite_runtime::lock;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use writers::{RowKey, Written};
@@ -131,10 +132,6 @@ fn end_on_interrupt(
         }
     });
     Ok(())
-}
-
-fn lock(cluster: &Mutex<LocalCluster>) -> MutexGuard<'_, LocalCluster> {
-    cluster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A step that takes a while, with a sign of life; its outcome stays on the terminal.

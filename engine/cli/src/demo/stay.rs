@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::local_cluster::LocalCluster;
+use ringlite_runtime::lock;
 
-use super::{DATABASE, DemoError, START_TIMEOUT, lock};
+use super::{DATABASE, DemoError, START_TIMEOUT};
 
 /// It serves the console, so it is never killed. Elections favour the other two.
 const CONSOLE_NODE: usize = 3;

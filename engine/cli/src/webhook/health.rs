@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_protocol::status::WebhookStatus;
+use ringlite_runtime::lock;
 use ringlite_session::StreamProgress;
 
 use super::report::{Incarnation, Loss, Losses};
@@ -45,7 +46,7 @@ struct Facts {
 
 impl Health {
     fn facts(&self) -> MutexGuard<'_, Facts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn fail(&self, activity: Activity, error: &impl ToString) {

@@ -5,11 +5,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_replica::request::{Account, SessionCounts};
 use ringlite_runtime::executor;
+use ringlite_runtime::lock;
 use ringlite_session::StreamSession;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_users::{Permissions, Users};
@@ -155,7 +156,7 @@ impl Drop for Place {
 
 impl Streams {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Takes the stream of a baton, or opens one. One that `closes` with its first request does not

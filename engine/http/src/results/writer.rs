@@ -6,7 +6,7 @@
 use std::fmt::{Display, Write as _};
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use data_encoding::Encoding;
@@ -14,6 +14,7 @@ use futures_lite::future::{Boxed, poll_fn};
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame};
+use ringlite_runtime::lock;
 use ringlite_sql::memory::Reservation;
 
 use super::super::responses::{JSON, Response, build_response};
@@ -31,7 +32,7 @@ const SLICE_BYTES: usize = 3 << 9;
 type Slot = Arc<Mutex<Vec<u8>>>;
 
 fn exchange(slot: &Slot, chunk: Vec<u8>) -> Vec<u8> {
-    let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut slot = lock(slot);
     std::mem::replace(&mut slot, chunk)
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use ringlite_log::branch::Branch;
 use ringlite_raft::{LogIndex, NodeId};
@@ -19,6 +19,7 @@ use super::readers::Readers;
 use super::watches::Watchers;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
+use ringlite_runtime::lock;
 use ringlite_sql::functions::Functions;
 use ringlite_statistics::Totals;
 use ringlite_users::{Permissions, Users};
@@ -388,8 +389,4 @@ fn notify<'a>(shards: impl Iterator<Item = &'a ShardHandle>) {
         // The shard may already have stopped.
         drop(shard.commands.send(ShardCommand::Follow));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

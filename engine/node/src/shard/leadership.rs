@@ -1,12 +1,13 @@
 //! What a shard publishes about its leader, for all other threads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
 use ringlite_raft::{NodeId, Term};
 use ringlite_replica::{Error, NodeAddress};
+use ringlite_runtime::lock;
 
 /// After a leadership transfer the former leader responds within this time, which spares a retry.
 const FORMER_LEADER_GRACE_MAX: Duration = Duration::from_millis(100);
@@ -118,8 +119,4 @@ impl Leadership {
             leader: self.leader(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,22 +4,18 @@
 //! ends it when the leader changes.
 
 mod connection;
-mod end;
-mod session;
 pub(crate) mod transport;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use connection::Connection;
 use connection::Dialer;
-pub use end::LinkEnd;
 use futures_lite::FutureExt as _;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
+use ringlite_runtime::lock;
 use ringlite_runtime::transport::Transport;
-pub use session::{Forwarded, LinkFailure, LinkReply, LinkSession, RunOptions};
-pub use transport::configure_socket;
 
 use super::leadership::Leadership;
 use super::positions::Positions;
@@ -202,8 +198,4 @@ fn spawn_job(job: Job, dialer: Dialer, is_running: flume::Receiver<()>) {
         }
     };
     executor::spawn(run).detach();
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use ringlite_raft::{LogIndex, NodeId, Term};
@@ -14,6 +14,7 @@ use ringlite_replica::{
 
 use super::Shard;
 use ringlite_runtime::executor::Signal;
+use ringlite_runtime::lock;
 use ringlite_runtime::slow_commits::Trace;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 
@@ -126,7 +127,7 @@ impl SharedReply {
     }
 
     fn lock(&self) -> MutexGuard<'_, Delivery> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Sends the reply to `waiting`, now or when it arrives.

@@ -13,7 +13,7 @@ mod threads;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use database::ReadDatabase;
@@ -33,6 +33,7 @@ use super::leadership::Leadership;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_runtime::boot_clock;
 use ringlite_runtime::deadline;
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::direct::Direct;
 use ringlite_sql::memory::{Pressure, Reservation};
@@ -632,10 +633,6 @@ impl Readers {
             self.leadership.not_leader()
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use ringlite_replica::{
     Config, NodeAddress, Replica, ShardPlace,
     member::{self, AddressSyntax, Member},
 };
+use ringlite_runtime::lock;
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
@@ -207,7 +208,7 @@ impl OtherShards {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<ShardThread>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -1,8 +1,10 @@
 //! The order of a clean stop: HTTP drains its write queues, the backup uploads the last changes,
 //! the shards stop, and then HTTP delivers the responses that are still in flight.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+
+use ringlite_runtime::lock;
 
 use super::error::NodeError;
 use crate::shard::commands::{Commands, ShardCommand};
@@ -50,10 +52,6 @@ impl Drop for StopShards {
             LastTask::Started => {}
         }
     }
-}
-
-fn lock<T>(task: &Mutex<T>) -> MutexGuard<'_, T> {
-    task.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Coordinates a node's stop with its HTTP thread and its backup, if it has them.

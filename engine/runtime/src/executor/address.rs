@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::{TcpStream, unblock};
 use crate::deadline;
+use crate::lock;
 
 const ADDRESSES_KEPT_FOR: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -61,7 +62,7 @@ impl Cache {
 
 fn cache() -> MutexGuard<'static, Cache> {
     static CACHE: Mutex<Cache> = Mutex::new(Cache(BTreeMap::new()));
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&CACHE)
 }
 
 /// Removes `address` from the cache, because its node has just come back. The next connection

@@ -2,11 +2,12 @@
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::Runnable;
+use crate::lock;
 
 /// The state that an executor shares with the wakers of its tasks.
 pub(super) struct Remote {
@@ -61,7 +62,7 @@ impl Remote {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Runnable>> {
-        self.woken.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.woken)
     }
 }
 

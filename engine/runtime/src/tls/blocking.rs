@@ -2,13 +2,14 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustls::ClientConnection;
 
 use super::error::connection_error;
 use super::files::{Tls, server_name};
 use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, Session};
+use crate::lock;
 
 /// A blocking connection. Clones share it, so one thread can read while another writes.
 pub struct BlockingStream {
@@ -103,10 +104,6 @@ fn read_some(mut socket: &TcpStream) -> io::Result<Vec<u8>> {
     let read = socket.read(&mut bytes)?;
     bytes.truncate(read);
     Ok(bytes)
-}
-
-fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
-    session.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Read for BlockingStream {

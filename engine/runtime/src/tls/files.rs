@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustls::client::danger::ServerCertVerifier as _;
@@ -15,6 +15,7 @@ use super::pem::{certificates, private_key, without_pem_text};
 use super::subject::Subject;
 use super::verifier::Verifier;
 use super::{diagnosis, host_of};
+use crate::lock;
 
 /// The minimum interval between two checks for changed files.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -431,7 +432,7 @@ impl Tls {
     }
 
     fn lock(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.current)
     }
 }
 

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringlite_runtime::executor;
-
-use crate::lock;
+use ringlite_runtime::lock;
 
 /// How long a clean stop waits for running writes.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(5);

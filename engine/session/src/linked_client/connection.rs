@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_client::link::OpenedLink;
-use ringlite_node::shard::link::{LinkEnd, configure_socket};
+use ringlite_client::link::{LinkEnd, OpenedLink, configure_socket};
 use ringlite_protocol::link::{Link, Side};
 use ringlite_raft::LogIndex;
 use ringlite_replica::writes::WriteIds;

@@ -4,19 +4,19 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use ringlite_client::link::{LinkDialer, OpenedLink};
+use ringlite_client::link::{LinkDialer, LinkEnd as _, OpenedLink};
 use ringlite_client::{ClientError, ClientOptions};
-use ringlite_node::shard::link::LinkEnd as _;
 use ringlite_raft::{LogIndex, Term};
 use ringlite_replica::writes::{LogPosition, WriteIds};
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
 
 use super::connection::{ClientConnection, Probe};
 use crate::machine::LEADER_TIMEOUT;
 use crate::network_session::connect_error;
-use crate::{lock, workers};
+use crate::workers;
 
 /// A node that does not respond within this time is passed over, until the next round.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,10 +8,10 @@ use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_replica::request::SessionOptions;
 use ringlite_replica::writes::{LogPosition, WriteIds};
+use ringlite_runtime::lock;
 use ringlite_sql::is_cancelled;
 
 use super::target::{Target, connect_error};
-use crate::lock;
 use crate::machine::{Attempted, Failure};
 use crate::wire_session::{PooledConnection, WireSession};
 

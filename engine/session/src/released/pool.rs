@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_client::Client;
 use ringlite_protocol::PoolId;
+use ringlite_runtime::lock;
 
 use crate::leader_connection::{LeaderDialer, unreachable_leader};
-use crate::lock;
 use crate::machine::Attempted;
 use crate::wire_session::PooledConnection;
 

@@ -8,11 +8,11 @@ use ringlite_client::interrupter::Interrupter;
 use ringlite_protocol::Trailer;
 use ringlite_replica::Error;
 use ringlite_replica::request::{Work, WriteTag};
+use ringlite_runtime::lock;
 use ringlite_sql::settings::Settings;
 
 use super::pool::Pool;
 use crate::calls::Outgoing;
-use crate::lock;
 use crate::machine::{Attempted, Delivery, Failure};
 use crate::scope::{Scope, is_read};
 use crate::shard_client::ShardClient;

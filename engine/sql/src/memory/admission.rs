@@ -5,12 +5,13 @@
 //! upload keeps from others only the memory that it really has.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use event_listener::Event;
 use futures_lite::FutureExt as _;
 use ringlite_runtime::executor;
+use ringlite_runtime::lock;
 
 use super::{Consumer, has_room_for, large_budget_bytes};
 
@@ -60,7 +61,7 @@ impl Queue {
 }
 
 fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&QUEUE)
 }
 
 /// A request's place in the queue, and afterwards its announcement.

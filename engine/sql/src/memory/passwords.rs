@@ -1,7 +1,9 @@
 //! The memory of password checks. One takes most of the account at the smallest setting.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use ringlite_runtime::lock;
 
 use super::{Admitted, Charge, Consumer, has_room_for, large_budget_bytes, limit_bytes};
 use crate::turns::Turn;
@@ -26,7 +28,7 @@ pub struct PasswordMemory {
 impl PasswordMemory {
     /// Blocks until there is room, but never fails. With a memory setting, one runs at a time.
     pub fn reserve(bytes: usize) -> Self {
-        let running = limit_bytes().map(|_| RUNNING.lock().unwrap_or_else(PoisonError::into_inner));
+        let running = limit_bytes().map(|_| lock(&RUNNING));
         // Requests and SQLite's heap may still grow to the size of the whole account.
         let is_tight = limit_bytes().is_some_and(|limit| bytes > limit / 8);
         let precedence = is_tight.then(Self::await_large_work);

@@ -1,9 +1,10 @@
 //! Calls of an application's functions and collations during a run.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 
 use ringlite_replica::Error;
+use ringlite_runtime::lock;
 use rusqlite::ffi;
 
 use super::{Pauser, Watch};
@@ -72,6 +73,6 @@ impl Watch {
     }
 
     fn failed_comparison(&self) -> MutexGuard<'_, Option<String>> {
-        (self.failed_comparison.lock()).unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failed_comparison)
     }
 }

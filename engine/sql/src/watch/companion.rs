@@ -2,10 +2,11 @@
 //! commit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use ringlite_replica::request::StopReason;
+use ringlite_runtime::lock;
 use ringlite_vfs::{CommitNote, Companion, LargeCommit, Progress, Refusal, Verdict};
 
 use super::Watch;
@@ -34,7 +35,7 @@ pub(in super::super) struct Waiting {
 
 impl Watch {
     fn waiting(&self) -> MutexGuard<'_, Option<Arc<Waiting>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 
     /// The large transaction that waits before its commit. Each is returned only once.

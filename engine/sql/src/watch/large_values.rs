@@ -1,9 +1,11 @@
 //! With a memory setting, a run waits for its [turn](Turn) before it allocates a large value,
 //! or keeps growing while the heap is half full.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
+
+use ringlite_runtime::lock;
 
 use super::Watch;
 use super::allocations::enforced_limit;
@@ -63,6 +65,6 @@ impl Watch {
     }
 
     fn turn(&self) -> MutexGuard<'_, Option<Turn>> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.turn)
     }
 }

@@ -1,8 +1,9 @@
 //! The notes that attach a write's id and progress to its commits.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use ringlite_replica::writes::WriteId;
+use ringlite_runtime::lock;
 use ringlite_vfs::CommitNote;
 
 use super::Watch;
@@ -25,7 +26,7 @@ pub(super) struct Notes {
 
 impl Watch {
     fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.notes)
     }
 
     /// Later commits belong to this write, or to none. [`Watch::complete_note`] must follow each.

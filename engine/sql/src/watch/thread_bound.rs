@@ -10,12 +10,13 @@
 //! [`Watch::enter_event_loop`]. A coroutine moves to the event loop for them. A thread-bound run
 //! makes the event loop wait instead, up to the point at which a coroutine would leave it again.
 
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ringlite_replica::request::StopReason;
+use ringlite_runtime::lock;
 
 use super::{NEVER, Watch};
 
@@ -53,7 +54,7 @@ pub(super) struct LoopLink {
 
 impl Watch {
     fn loop_link(&self) -> MutexGuard<'_, LoopLink> {
-        (self.loop_link.lock()).unwrap_or_else(PoisonError::into_inner)
+        lock(&self.loop_link)
     }
 
     /// Makes the current run thread-bound, before it leaves the event loop.

@@ -11,7 +11,8 @@ use ringlite_replica::request::{Reply, Request, Source, Work};
 
 use super::{ClientConnection, ClientReply};
 use crate::server::large_messages::{convert, values_bytes};
-use crate::shard::link::{Connection, LinkFailure, LinkSession, RunOptions};
+use crate::shard::link::Connection;
+use ringlite_client::link::{LinkFailure, LinkSession, RunOptions};
 
 /// Where the session's requests go. Dropping it ends the session.
 pub(super) enum Forwarding {

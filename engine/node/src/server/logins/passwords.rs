@@ -5,10 +5,11 @@
 //! connections are accepted immediately.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use ring::hmac;
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_users::passwords::{PasswordError, check_length};
 
@@ -114,7 +115,7 @@ impl Passwords {
     }
 
     fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<String, hmac::Tag>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _, future};
+use ringlite_client::link::LinkEnd;
 use ringlite_protocol::link::{Link, Patience, Side};
 use ringlite_protocol::{
     FRAME_HEADER_BYTES, FailureCode, FrameHeader, PROTOCOL_VERSION, PoolRequest, Principal,
@@ -17,7 +18,7 @@ use ringlite_runtime::executor::{self, with_timeout};
 use ringlite_runtime::tls::Stream;
 use ringlite_runtime::transport::Transport;
 
-use super::{LinkEnd, transport};
+use super::transport;
 use crate::shard::leadership::Leadership;
 use crate::shard::positions::Positions;
 

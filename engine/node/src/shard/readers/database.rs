@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use ringlite_replica::request::RequestId;
 use ringlite_replica::{DatabaseId, Result};
+use ringlite_runtime::lock;
 use ringlite_sql::Access;
 use ringlite_sql::memory::Pressure;
 use ringlite_sql::reader::{ReadStopper, Reader};
 use ringlite_sql::settings::Environment;
 
-use super::lock;
 use crate::shard::watches::Watch;
 
 /// The idle connections that are kept for each database.

@@ -1,10 +1,11 @@
 //! Recent interrupts, for reads that had no connection yet when they were interrupted.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use ringlite_replica::request::{RequestId, SessionId};
+use ringlite_runtime::lock;
 
 /// Sessions whose last interrupt is remembered. Fewer reads than this can wait to start.
 const SESSIONS_MAX: usize = 4_096;
@@ -28,7 +29,7 @@ impl Interrupts {
     /// Call this before stopping the session's registered reads. A read checks [`Self::covers`]
     /// after it has registered, so one of the two notices the other.
     pub(super) fn record(&self, session: SessionId) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = lock(&self.recent);
         recent.retain(|interrupt| interrupt.session != session);
         if recent.len() >= SESSIONS_MAX {
             recent.pop_front();
@@ -42,7 +43,7 @@ impl Interrupts {
     pub(super) fn covers(&self, read: RequestId) -> bool {
         let applies = |at: &RequestId| at.session == read.session && read.serial < at.serial;
         read.serial < self.newest.load(Ordering::SeqCst) && {
-            let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+            let recent = lock(&self.recent);
             recent.iter().any(applies)
         }
     }

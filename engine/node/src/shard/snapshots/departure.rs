@@ -4,11 +4,12 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::Result;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringlite_replica::SnapshotHead;
+use ringlite_runtime::lock;
 use ringlite_vfs::Database;
 
 use super::arrival::out_of_sequence;
@@ -193,8 +194,7 @@ impl Slice {
                 let mut delta =
                     Delta::new(self.at, &read, self.block_bytes, hashes, limit, is_corrupt);
                 if self.may_compress {
-                    let compressor = self.compressor.lock();
-                    delta.compress(&mut compressor.unwrap_or_else(PoisonError::into_inner));
+                    delta.compress(&mut lock(&self.compressor));
                 }
                 let length = delta.bytes as usize;
                 (Frame::Delta(delta), length)

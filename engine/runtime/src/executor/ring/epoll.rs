@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rustix::buffer::spare_capacity;
@@ -19,6 +19,7 @@ use rustix::io::Errno;
 use rustix::net::SendFlags;
 
 use super::{DmaBuffer, Ring, Transfer, Watched, event_mask, signal};
+use crate::lock;
 use crate::machine::cores::WorkerCores;
 
 /// The most events that one system call returns.
@@ -75,14 +76,14 @@ struct Completions {
 
 impl Completions {
     fn report(&self, number: u64, result: i32) {
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = lock(&self.results);
         results.push((number, result));
         drop(results);
         signal(self.eventfd.as_fd());
     }
 
     fn take(&self) -> Vec<(u64, i32)> {
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = lock(&self.results);
         std::mem::take(&mut *results)
     }
 }

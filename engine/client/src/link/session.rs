@@ -8,10 +8,11 @@ use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus, deco
 use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use rusqlite::ffi;
 
-use super::{LinkEnd, lock};
+use super::LinkEnd;
 
 /// A larger response is decoded on the blocking pool.
 const INLINE_BYTES_MAX: usize = 256 << 10;

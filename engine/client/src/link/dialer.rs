@@ -1,0 +1,107 @@
+//! Turns a connection into a [link](ringlite_protocol::link) to the leader of a database.
+
+use ringlite_protocol::{FailureCode, PoolRequest, Request, Response};
+use ringlite_runtime::deadline;
+use ringlite_runtime::tls::BlockingStream;
+use ringlite_runtime::transport::Transport;
+
+use crate::connection::Connection;
+use crate::{ClientError, ClientOptions, leader, success};
+
+/// A connection on which both ends now send the frames of a link.
+#[derive(Debug)]
+pub struct OpenedLink {
+    /// The connection. It has the timeouts of the handshake.
+    pub stream: BlockingStream,
+    /// Frames that have arrived with the handshake.
+    pub unread: Vec<u8>,
+    /// The leader's address.
+    pub address: String,
+    /// The addresses of all members.
+    pub members: Vec<String>,
+    /// The leader's term, which write ids carry.
+    pub term: u64,
+    /// An index that is committed.
+    pub committed: u64,
+}
+
+/// The nodes of a cluster, and how to reach them.
+#[derive(Clone, Copy, Debug)]
+pub struct LinkDialer<'a> {
+    /// They are tried in order.
+    pub addresses: &'a [String],
+    /// The database whose leader is wanted.
+    pub database: &'a str,
+    /// The timeouts.
+    pub options: &'a ClientOptions,
+    /// Plain TCP or TLS, and the login.
+    pub transport: &'a Transport,
+}
+
+impl LinkDialer<'_> {
+    /// The address of a node that confirms that it is the leader.
+    ///
+    /// # Errors
+    /// None is found in time.
+    pub fn find_leader(self) -> Result<String, ClientError> {
+        Ok(self.connect()?.address().to_owned())
+    }
+
+    /// Finds the leader, and opens a link to it.
+    ///
+    /// # Errors
+    /// No leader is found in time, it has just lost the role, or it rejects this client.
+    pub fn open(self) -> Result<OpenedLink, ClientError> {
+        let mut connection = self.connect()?;
+        connection.set_timeout(self.options.connect_timeout)?;
+        let format = ringlite_protocol::ClusterFormat::WithRoles;
+        let members = match exchange(&mut connection, &Request::Cluster { format })? {
+            Response::Servers { servers, .. } => servers.into_iter().map(|it| it.address).collect(),
+            other => return Err(leader::unexpected(connection.address(), "SERVERS", &other)),
+        };
+        let database = self.database.to_owned();
+        let open = Request::Pool(PoolRequest::OpenClientLink { database });
+        let (term, committed) = match exchange(&mut connection, &open).map_err(explained)? {
+            Response::Result {
+                last_insert_rowid,
+                changes,
+            } => (last_insert_rowid.cast_unsigned(), changes),
+            other => return Err(leader::unexpected(connection.address(), "RESULT", &other)),
+        };
+        let address = connection.address().to_owned();
+        let (stream, unread) = connection.into_stream();
+        Ok(OpenedLink {
+            stream,
+            unread,
+            address,
+            members,
+            term,
+            committed,
+        })
+    }
+
+    fn connect(self) -> Result<Connection, ClientError> {
+        let database = self.database.to_owned();
+        let deadline = deadline::after(self.options.find_leader_timeout);
+        let settings = (self.options, self.transport);
+        let request = Request::LeaderOf { database };
+        leader::find(self.addresses, &request, settings, deadline)
+    }
+}
+
+fn exchange(connection: &mut Connection, request: &Request) -> Result<Response, ClientError> {
+    connection.send(|out| request.encode(out))?;
+    success(connection.receive()?)
+}
+
+fn explained(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Failure { code, .. } if code == FailureCode::Parse as u64 => {
+            let message = "the leader does not support asynchronous clients: upgrade it, and run \
+                           it without --format-level-max";
+            let (code, message) = (FailureCode::Error as u64, message.to_owned());
+            ClientError::Failure { code, message }
+        }
+        other => other,
+    }
+}

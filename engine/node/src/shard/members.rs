@@ -104,8 +104,8 @@ impl Members {
         let format_level = self.replica.with(Replica::format_level);
         if self.peers.set_format_level(format_level) {
             info!(
-                "{}the format level has risen to {format_level}: versions of Ringlite that do not \
-                 support it are rejected",
+                "{}the format level is {format_level}: versions of Ringlite that do not support \
+                 it are rejected",
                 self.peers.place().prefix()
             );
         }

@@ -77,6 +77,16 @@ impl Script {
         self.state != State::Start || self.open.is_some() || self.scanned < self.pending.len()
     }
 
+    /// Whether the text ends within a `--` comment.
+    pub(crate) fn is_in_line_comment(&self) -> bool {
+        self.open == Some(Terminator::Newline)
+    }
+
+    /// Whether the incomplete text has more than whitespace and comments.
+    pub(crate) fn is_in_statement(&self) -> bool {
+        self.state != State::Start
+    }
+
     /// Ends the script and returns its last statement, if that has no semicolon.
     pub fn finish(&mut self) -> Option<String> {
         let rest = std::mem::take(self);

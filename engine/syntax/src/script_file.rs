@@ -48,6 +48,10 @@ pub struct ScriptFile<R> {
     pending_bytes: usize,
     is_at_end: bool,
     is_aborted: bool,
+    /// Whether the current comment has had a carriage return that its author took for its end.
+    is_after_return: bool,
+    /// Whether a comment or a command would hide the text after such a carriage return.
+    hides_text: bool,
 }
 
 impl<R: BufRead> ScriptFile<R> {
@@ -64,6 +68,8 @@ impl<R: BufRead> ScriptFile<R> {
             pending_bytes: 0,
             is_at_end: false,
             is_aborted: false,
+            is_after_return: false,
+            hides_text: false,
         }
     }
 
@@ -74,6 +80,14 @@ impl<R: BufRead> ScriptFile<R> {
 
     /// Reads more input and returns the items that it completes. `None` after the end.
     pub fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
+        if self.hides_text {
+            let what = format!(
+                "a comment or command in line {} ends with a carriage return, which is not a line \
+                 end in SQL: convert the file, for example with `tr '\\r' '\\n'`",
+                self.line
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
         if self.is_at_end && self.is_aborted {
             let what = "sqlite3 ended this dump with ROLLBACK because its database is corrupt: use \
                         its .recover command to salvage the data";
@@ -96,6 +110,9 @@ impl<R: BufRead> ScriptFile<R> {
         }
         rest.drain(..taken);
         self.rest = rest;
+        if self.hides_text {
+            return Ok(Some(pieces));
+        }
         if self.is_at_end {
             pieces.extend(self.script.finish().map(|sql| self.statement(sql)));
         }
@@ -113,7 +130,7 @@ impl<R: BufRead> ScriptFile<R> {
         Ok(Some(pieces))
     }
 
-    /// Consumes a command, or SQL up to a newline or semicolon, and returns its length.
+    /// Consumes a command, or SQL up to a line end or semicolon, and returns its length.
     fn take(&mut self, text: &[u8], pieces: &mut Vec<Piece>) -> Option<usize> {
         let is_between = !self.script.is_pending();
         let first = text.iter().find(|byte| !b" \t".contains(byte));
@@ -121,10 +138,17 @@ impl<R: BufRead> ScriptFile<R> {
         let (is_command, is_comment) = (sign == Some(&b'.'), sign == Some(&b'#'));
         let end = match is_command || is_comment {
             true => memchr::memchr(b'\n', text),
-            false => memchr::memchr2(b'\n', b';', text),
+            false => memchr::memchr3(b'\n', b'\r', b';', text),
         };
         let last = (self.is_at_end && !text.is_empty()).then_some(text.len());
         let text = &text[..end.map(|at| at + 1).or(last)?];
+        self.hides_text = match is_command || is_comment {
+            true => text.trim_ascii_end().contains(&b'\r'),
+            false => self.is_after_return && !text.trim_ascii().is_empty(),
+        };
+        if self.hides_text {
+            return None;
+        }
         if is_between {
             (self.first_line, self.pending_bytes) = (self.line, 0);
             // Comments between statements would otherwise be kept with the next one.
@@ -139,6 +163,10 @@ impl<R: BufRead> ScriptFile<R> {
             let statements = self.script.push(&marked(text)).into_iter();
             pieces.extend(statements.map(|sql| self.statement(sql)));
         }
+        // A dump must load even if a comment within its schema has a carriage return.
+        let may_be_dump = self.line > 1 && self.script.is_in_statement();
+        self.is_after_return =
+            text.ends_with(b"\r") && self.script.is_in_line_comment() && !may_be_dump;
         self.is_at_line_start = text.ends_with(b"\n");
         self.line += u64::from(self.is_at_line_start);
         Some(text.len())
@@ -330,6 +358,34 @@ mod tests {
     }
 
     #[test]
+    fn a_comment_does_not_hide_the_lines_after_a_carriage_return() {
+        for script in [
+            "-- pets\rCREATE TABLE t (a);\r",
+            "DELETE FROM t -- one\r\r WHERE a = 1;\r\n",
+            "SELECT 1;\n-- pets\rSELECT 2;",
+            "# pets\rSELECT 2;",
+            ".timer on\rSELECT 2;",
+        ] {
+            let mut file = ScriptFile::new(script.as_bytes(), usize::MAX);
+            assert!(file.next_pieces().unwrap().unwrap().len() <= script.matches("1;\n").count());
+            let error = std::iter::repeat_with(|| file.next_pieces())
+                .take(2)
+                .find_map(Result::err);
+            assert!(
+                error.unwrap().to_string().contains("carriage return"),
+                "{script:?}"
+            );
+        }
+        for script in [
+            "SELECT '-- a\rb';\rSELECT 2; -- end\r",
+            "-- a\r\nSELECT 1; -- b\r\r\nSELECT 2;\r\n",
+            "BEGIN;\nCREATE TABLE t (a -- one\rtwo\n);\n",
+        ] {
+            assert_eq!(told(script.as_bytes()).len(), 2, "{script:?}");
+        }
+    }
+
+    #[test]
     fn a_statement_has_a_bound() {
         let endless = b"SELECT 1;\nSELECT '".chain(io::repeat(b'\n'));
         let mut file = ScriptFile::new(io::BufReader::new(endless), 1 << 20);
@@ -346,7 +402,7 @@ mod tests {
         #[test]
         fn pieces_do_not_matter(
             script in prop::collection::vec(
-                prop::sample::select(&b"a.;'\"/*-\n \0\xc3\xa4\xf4\x8f\xbf"[..]),
+                prop::sample::select(&b"a.;'\"/*-\n\r \0\xc3\xa4\xf4\x8f\xbf"[..]),
                 0..60
             )
         ) {

@@ -275,7 +275,7 @@ impl NodeBuilder {
     /// Sets the highest format level to use. The default is the newest supported level.
     ///
     /// The cluster does not rise above the lowest limit of its members, so a downgrade remains
-    /// possible (`docs/guides/operations.md`). The node does not start if its log has already
+    /// possible (`docs/guides/upgrades.md`). The node does not start if its log has already
     /// passed this level.
     #[must_use]
     pub fn format_level_max(mut self, level: u16) -> Self {

@@ -154,13 +154,13 @@ fn the_limits_of_the_document_hold() {
         assert!(matches!(error, Error::Sqlite { .. }), "{what}: {error:?}");
     };
     let list = |count: usize, item: &str, by: &str| vec![item; count].join(by);
-    check("bytes of a text, a blob, a row", usize::MAX, &|n| {
+    check("bytes of a string, BLOB or row", usize::MAX, &|n| {
         format!("SELECT length(zeroblob({n}))")
     });
     check("bytes of the SQL text of a request", usize::MAX, &|n| {
         format!("SELECT 1{}", " ".repeat(n - 8))
     });
-    check("columns of a table, an index, a result", usize::MAX, &|n| {
+    check("columns of a table, index or result", usize::MAX, &|n| {
         format!("SELECT {}", list(n, "1", ","))
     });
     check("terms of a compound SELECT", usize::MAX, &|n| {
@@ -172,7 +172,7 @@ fn the_limits_of_the_document_hold() {
     check("bytes of a LIKE or GLOB pattern", usize::MAX, &|n| {
         format!("SELECT 'a' LIKE printf('%.*c', {n}, 'a')")
     });
-    check("bytes of what trim takes away", usize::MAX, &|n| {
+    check("bytes of the second argument of `trim`", usize::MAX, &|n| {
         format!("SELECT trim('a', printf('%.*c', {n}, 'a'))")
     });
     check("parameters of a statement", usize::MAX, &|n| {
@@ -185,7 +185,7 @@ fn the_limits_of_the_document_hold() {
     // SQLite's own limits are those of the document, too.
     let plain = rusqlite::Connection::open_in_memory().unwrap();
     for (name, limit) in [
-        ("bytes of a text, a blob, a row", Limit::SQLITE_LIMIT_LENGTH),
+        ("bytes of a string, BLOB or row", Limit::SQLITE_LIMIT_LENGTH),
         (
             "bytes of the SQL text of a request",
             Limit::SQLITE_LIMIT_SQL_LENGTH,

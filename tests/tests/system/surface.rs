@@ -15,6 +15,18 @@ const SCHEMA: &str = "CREATE TABLE parent (id INTEGER PRIMARY KEY);
     CREATE TABLE child (parent REFERENCES parent (id), text TEXT);
     CREATE INDEX by_text ON child (text);
     INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1, 'a');";
+/// An argument for each PRAGMA that takes one, if the document lists it without an example.
+const EXAMPLES: &str = "
+    analysis_limit = 400; application_id = 77; auto_vacuum = FULL; automatic_index = OFF;
+    cache_spill = OFF; case_sensitive_like = ON; cell_size_check = ON; checkpoint_fullfsync = ON;
+    count_changes = OFF; defer_foreign_keys = ON; empty_result_callbacks = OFF;
+    foreign_key_list(child); full_column_names = OFF; fullfsync = ON;
+    ignore_check_constraints = ON; incremental_vacuum(5); index_info(by_text); index_list(child);
+    index_xinfo(by_text); journal_size_limit = 1000000; legacy_alter_table = ON;
+    max_page_count = 1000000; mmap_size = 134217728; query_only = ON; read_uncommitted = ON;
+    recursive_triggers = ON; reverse_unordered_selects = ON; secure_delete = ON;
+    short_column_names = ON; table_info(child); table_xinfo(child); temp_store = MEMORY;
+    threads = 4; trusted_schema = OFF; user_version = 42; wal_autocheckpoint = 5";
 
 fn directory() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
@@ -38,6 +50,30 @@ fn table(heading: &str) -> Vec<Vec<&'static str>> {
     rows.skip(2).collect()
 }
 
+/// The name, treatment, example and remark of each PRAGMA in the document's lists and table.
+fn pragmas() -> Vec<[String; 4]> {
+    let mut found = Vec::new();
+    for row in table("PRAGMAs") {
+        let cells: [&str; 4] = row.try_into().unwrap();
+        found.push(cells.map(|cell| cell.trim_matches('`').to_owned()));
+    }
+    let text = DOCUMENT.replace('\n', " ");
+    for (start, treatment) in [
+        ("*allowed*, and work as in SQLite:", "allowed"),
+        ("*no effect*:", "no effect"),
+    ] {
+        let (_, rest) = text.split_once(start).unwrap();
+        let (list, _) = rest.split_once('.').unwrap();
+        for name in list.split('`').skip(1).step_by(2) {
+            let mut examples = EXAMPLES.split(';').map(str::trim);
+            let example = examples.find(|it| it.split([' ', '(']).next() == Some(name));
+            let example = format!("PRAGMA {}", example.unwrap_or(name));
+            found.push([name, treatment, example.as_str(), ""].map(str::to_owned));
+        }
+    }
+    found
+}
+
 /// A refusal as a session sees it.
 fn refusal(database: &Database, sql: &str) -> String {
     match database.query(sql, ()) {
@@ -56,10 +92,7 @@ fn rows(database: &Database, sql: &str) -> Vec<Vec<Value>> {
 fn the_table_of_pragmas_is_complete() {
     let directory = directory();
     let node = start(directory.path());
-    let listed: BTreeSet<String> = table("PRAGMAs")
-        .iter()
-        .map(|row| row[0].trim_matches('`').to_owned())
-        .collect();
+    let listed: BTreeSet<String> = pragmas().into_iter().map(|[name, ..]| name).collect();
     let known: BTreeSet<String> = rows(&node.database("list").unwrap(), "PRAGMA pragma_list")
         .into_iter()
         .map(|row| match row.into_iter().next() {
@@ -74,12 +107,8 @@ fn the_table_of_pragmas_is_complete() {
 fn each_row_of_the_table_of_pragmas_is_true() {
     let directory = directory();
     let node = start(directory.path());
-    for (number, row) in table("PRAGMAs").into_iter().enumerate() {
-        let [pragma, here, example, remark] = row[..] else {
-            panic!("a row of another form: {row:?}");
-        };
-        let pragma = pragma.trim_matches('`');
-        let example = example.trim_matches('`');
+    for (number, row) in pragmas().into_iter().enumerate() {
+        let [pragma, here, example, remark] = row.each_ref().map(String::as_str);
         assert!(example.starts_with(&format!("PRAGMA {pragma}")), "{row:?}");
         // Each in a session and a database of its own.
         let name = format!("pragma-{number}");

@@ -6,6 +6,7 @@ mod imports;
 mod pages;
 mod status;
 mod terminal;
+mod tutorial;
 mod values;
 
 use std::path::PathBuf;

@@ -29,7 +29,7 @@
 //! | reuse code for rusqlite | [`Tx::with_connection`] |
 //! | define SQL functions and collations | [`Function`] |
 //! | follow changes | [`Database::changes`], [`Database::wait_for_change`] |
-//! | run a job on one node | [`Node::wait_for_leadership`] |
+//! | run a job on one node | a lease: see `docs/guides/job-leases.md` |
 //! | choose the consistency of a read | [`ReadLevel`], [`Position`] |
 //! | handle errors and retries | [`Error`] |
 //! | connect to a cluster over the network | [`AsyncClient`], or the blocking [`Client`] |

@@ -36,6 +36,7 @@ mod http;
 mod http_operations;
 mod in_and_out;
 mod isolation;
+mod job_leases;
 mod kill;
 mod large;
 mod leases;

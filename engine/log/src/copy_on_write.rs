@@ -80,8 +80,11 @@ fn has_shared_blocks(file: &File) -> bool {
     result.is_ok() && (extents.1.iter()).any(|it| it.flags & FIEMAP_EXTENT_SHARED != 0)
 }
 
+pub(super) fn is_on_btrfs(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|file_system| requirements::is_btrfs(&file_system))
+}
+
 /// `None` on any other file system.
 fn btrfs_flags(file: &File) -> Option<IFlags> {
-    let file_system = rustix::fs::fstatfs(file).ok()?;
-    requirements::is_btrfs(&file_system).then(|| ioctl_getflags(file).ok())?
+    is_on_btrfs(file).then(|| ioctl_getflags(file).ok())?
 }

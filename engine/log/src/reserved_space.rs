@@ -18,6 +18,7 @@ const SPARE_SEGMENTS: [&str; 2] = ["reserve-0", "reserve-1"];
 const BALLAST: &str = "reserve-ballast";
 /// Smaller than a segment, so that the log does not take this space.
 const BALLAST_BYTES: u64 = 1 << 20;
+const FIRST_BTRFS_EXTENT_BYTES: u64 = 16 << 10;
 
 /// The reserved files in the directory of one shard.
 #[derive(Clone, Debug)]
@@ -46,6 +47,16 @@ impl ReservedSpace {
             allocate(&spare, segment_bytes)?;
         }
         allocate(&self.directory.join(BALLAST), BALLAST_BYTES)
+    }
+
+    /// Makes the space of truncated files available. btrfs does that only with its next commit.
+    pub(super) fn await_freed_space(&self) {
+        if let Ok(directory) = File::open(&self.directory)
+            && copy_on_write::is_on_btrfs(&directory)
+        {
+            // If this fails, the log waits for the periodic commit.
+            let _ = rustix::fs::syncfs(directory);
+        }
     }
 
     /// Whether there is a spare segment, or free space for one.
@@ -99,10 +110,17 @@ pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
         if disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < missing_bytes {
             return Err(Errno::NOSPC.into());
         }
-        match missing_bytes {
-            0 => Ok(()),
-            _ => fallocate(&file, FallocateFlags::empty(), bytes),
+        if missing_bytes == 0 {
+            return Ok(());
         }
+        // btrfs frees an extent only as a whole. With extents that double in size, truncating a
+        // segment after its records frees most of the rest.
+        let mut end = FIRST_BTRFS_EXTENT_BYTES;
+        while end < bytes && copy_on_write::is_on_btrfs(&file) {
+            fallocate(&file, FallocateFlags::empty(), end)?;
+            end *= 2;
+        }
+        fallocate(&file, FallocateFlags::empty(), bytes)
     });
     allocated.inspect_err(|_| drop(std::fs::remove_file(path)))
 }

@@ -272,6 +272,7 @@ fn reserved_space(
     let reserved = ReservedSpace::in_shard(&directory.shard().path());
     if !reserved.can_supply(directory.segment_bytes()) {
         recovered.trim_segments()?;
+        reserved.await_freed_space();
         // Without enough space for all files, it still allocates the first ones.
         drop(reserved.replenish(directory.segment_bytes()));
     }

@@ -523,10 +523,11 @@ fn add(
         Err(ClientError::Failure { code: 2067, .. }) => Err(UserError::Exists(name.to_owned())),
         Err(error) => Err(error.into()),
         Ok(()) if is_first && name != ANYBODY => {
-            tell(format_args!(
+            // The standard output may be a file that receives the token.
+            eprintln!(
                 "{name:?} is the first user and has all permissions. The cluster now requires \
                  authentication"
-            ));
+            );
             Ok(())
         }
         Ok(()) => Ok(()),

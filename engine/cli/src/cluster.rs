@@ -44,7 +44,8 @@ struct Asked {
 enum ClusterCommand {
     /// Show the cluster's health, its members and the state of a node
     ///
-    /// The exit status is 0 if the node responds, even if the cluster is unhealthy.
+    /// Of several addresses, separated by commas, it queries the first that responds. The exit
+    /// status is then 0, even if the cluster is unhealthy. The JSON has more details.
     #[command(mut_args(default_to_local_node))]
     Status {
         #[command(flatten)]
@@ -167,7 +168,10 @@ pub(crate) enum ClusterError {
     /// No member runs a statement with this id.
     #[error("no statement with the id {0} is running: `ringlite cluster status` lists the ids")]
     NoStatement(u64),
-    /// A person has said no.
+    /// The command is about one node's copy of the data.
+    #[error("this command describes one node: give one address instead of a list")]
+    SeveralNodes,
+    /// The user has not confirmed the drop.
     #[error("{0:?} was not dropped")]
     NotConfirmed(String),
     /// The answer cannot be printed.
@@ -247,8 +251,11 @@ fn cancel(nodes: &Nodes, database: Option<String>, id: Option<u64>) -> Result<()
 }
 
 impl Asked {
-    fn connect(&self) -> Result<Client, ClientError> {
-        tls::connect_to(&self.address, ClientOptions::default())
+    fn connect(&self) -> Result<Client, ClusterError> {
+        if self.address.contains(',') {
+            return Err(ClusterError::SeveralNodes);
+        }
+        Ok(tls::connect_to(&self.address, ClientOptions::default())?)
     }
 
     fn format(&self) -> Format {

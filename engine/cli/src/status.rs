@@ -9,11 +9,10 @@ use ringlite_protocol::status::{
     BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
 use ringlite_runtime::printable::shorten;
-use ringlite_runtime::stages::StageTimes;
 use ringlite_statistics::{RunningStatement, StatementTotal};
 use serde_json::{Value, json};
 
-use super::output::{Format, print_json, print_object_table, print_table};
+use super::output::{Format, print_json, print_table};
 use super::tls;
 
 /// For the node whose status is requested.
@@ -26,9 +25,20 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const PRINTED_TOTALS_MAX: usize = 10;
 const PRINTED_CHARACTERS_MAX: usize = 150;
 
-/// The status of the node at `address`, with the leader's view of the members and a probe of each.
-pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
-    let mut status = request(address, STATUS_TIMEOUT)?;
+/// The status of the first node in a comma-separated list that responds, with the leader's view of
+/// the members and a probe of each.
+pub(crate) fn collect(list: &str) -> Result<NodeStatus, ClientError> {
+    let mut addresses = list
+        .split(',')
+        .map(str::trim)
+        .filter(|address| !address.is_empty());
+    let mut address = addresses.next().unwrap_or(list);
+    let mut status = loop {
+        match request(address, STATUS_TIMEOUT) {
+            Ok(status) => break status,
+            Err(error) => address = addresses.next().ok_or(error)?,
+        }
+    };
     let leader = status.first.leader.as_ref().map(|leader| &leader.address);
     if let Some(leader) = leader.filter(|leader| *leader != address)
         && let Ok(of_leader) = request(leader, MEMBER_TIMEOUT)
@@ -92,31 +102,15 @@ pub(crate) fn cancel_statement(addresses: &[String], id: u64) -> Result<bool, Cl
     first_error.map_or(Ok(false), Err)
 }
 
+/// The tables are a summary, and the JSON has all fields.
 pub(crate) fn print_status(
     out: &mut impl Write,
     status: &NodeStatus,
     format: Format,
 ) -> io::Result<()> {
-    let mut json = json!(status);
     if format == Format::Json {
-        print_json(out, &json)?;
+        print_json(out, &json!(status))?;
         return out.flush();
-    }
-    if let Some(fields) = json.as_object_mut() {
-        // Each of these has its own table.
-        let tables = [
-            "members",
-            "long_work",
-            "running_statements",
-            "statement_totals",
-            "settings",
-            "stages",
-            "shards",
-            "warnings",
-            "backup",
-            "webhook",
-        ];
-        fields.retain(|name, _| !tables.contains(&name.as_str()));
     }
     if let Some(verdict) = status.verdict() {
         writeln!(out, "{verdict}")?;
@@ -125,15 +119,13 @@ pub(crate) fn print_status(
         writeln!(out, "warning: {warning}")?;
     }
     let long_work = status.long_work.as_deref().unwrap_or_default();
-    let stages = status.first.stages.as_deref().unwrap_or_default();
     print_columns(out, &MEMBER_COLUMNS, &status.first.members)?;
     print_columns(out, &WORK_COLUMNS, long_work)?;
     print_columns(out, &RUNNING_COLUMNS, &status.running_statements)?;
     print_columns(out, &BACKUP_COLUMNS, status.backup.as_slice())?;
     print_columns(out, &WEBHOOK_COLUMNS, status.webhook.as_slice())?;
-    print_object_table(out, &json)?;
+    print_columns(out, &NODE_COLUMNS, std::slice::from_ref(status))?;
     print_columns(out, &SETTING_COLUMNS, status.settings.as_slice())?;
-    print_columns(out, &STAGE_COLUMNS, stages)?;
     print_columns(out, &CAUSE_COLUMNS, &mean_causes(&status.first))?;
     print_columns(out, &SHARD_COLUMNS, &status.shards)?;
     let totals = status.statement_totals.chunks(PRINTED_TOTALS_MAX).next();
@@ -144,13 +136,17 @@ pub(crate) fn print_status(
 /// The header of a column, and its cell in a row; `None` for an empty cell.
 type Column<T> = (&'static str, fn(&T) -> Option<String>);
 
-const STAGE_COLUMNS: [Column<StageTimes>; 6] = [
-    ("stage", |times| text(times.stage)),
-    ("count", |times| text(times.count)),
-    ("mean µs", |times| rounded(times.mean_us)),
-    ("p50 µs", |times| rounded(times.p50_us)),
-    ("p99 µs", |times| rounded(times.p99_us)),
-    ("max µs", |times| rounded(times.max_us)),
+const NODE_COLUMNS: [Column<NodeStatus>; 7] = [
+    ("node", |status| text(status.first.id)),
+    ("role", |status| text(status.first.role)),
+    ("term", |status| text(status.first.term)),
+    ("commit", |status| text(status.first.commit_index)),
+    ("databases", |status| {
+        let counts = status.shards.iter().map(|shard| shard.databases.len());
+        text(counts.sum::<usize>().max(status.first.databases.len()))
+    }),
+    ("version", |status| text(&status.build.as_ref()?.version)),
+    ("format", |status| text(status.first.format_level)),
 ];
 
 const CAUSE_COLUMNS: [Column<(String, u64)>; 2] = [
@@ -301,10 +297,6 @@ fn size(bytes: Option<u64>) -> Option<String> {
     Some(bytesize::ByteSize(bytes?).to_string())
 }
 
-fn rounded(number: f64) -> Option<String> {
-    Some(format!("{number:.0}"))
-}
-
 fn milliseconds(microseconds: u64) -> Option<String> {
     Some(format!("{:.1}", microseconds as f64 / 1e3))
 }
@@ -379,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_a_line_for_each_stage_and_no_column_that_is_empty() {
+    fn the_tables_are_short_and_have_no_empty_column() {
         let mut status = status_of_two();
         let stage = |name: &str| {
             serde_json::json!({"stage": name, "count": 2, "mean_us": 301.312, "p50_us": 208.895,
@@ -393,8 +385,7 @@ mod tests {
             text.lines().all(|line| line.chars().count() <= 80),
             "{text}"
         );
-        let line = text.lines().find(|line| line.contains("local_durable"));
-        assert!(line.unwrap().contains(" 209 "), "{text}");
+        assert!(text.lines().count() <= 12, "{text}");
         for empty in ["assigned", "domain", "weight"] {
             assert!(!text.contains(empty), "{empty} in\n{text}");
         }
@@ -408,7 +399,7 @@ mod tests {
             {"shard": 1, "role": "follower", "follows": false},
         ]);
         let text = print(status, Format::Table);
-        let line = |role: &str| text.lines().find(|line| line.contains(role)).unwrap();
+        let line = |role: &str| text.lines().rfind(|line| line.contains(role)).unwrap();
         assert!(line("follower").contains("not yet"), "{text}");
         assert!(
             !line("shard").contains("not yet") && line("shard").contains("follows"),

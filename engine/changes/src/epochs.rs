@@ -40,10 +40,12 @@ impl Tenure {
         self.since_ns.store(boot_ns(), Relaxed);
     }
 
+    /// The number that stands for the cluster in new cursors.
     pub fn cluster(&self) -> u64 {
         self.cluster.load(Relaxed)
     }
 
+    /// Sets [`Tenure::cluster`].
     pub fn set_cluster(&self, cluster: u64) {
         self.cluster.store(cluster, Relaxed);
     }
@@ -68,6 +70,7 @@ pub struct Now {
     boot: u64,
     leader_since_ns: i64,
     boot_ms: i64,
+    /// The wall clock, in milliseconds since 1970.
     pub wall_ms: i64,
 }
 
@@ -81,8 +84,10 @@ pub struct Epoch {
     tag: u64,
     boot: u64,
     leader_since_ns: i64,
+    /// The stream clock at its first batch.
     pub start_ms: i64,
     boot_offset_ms: i64,
+    /// The difference between the stream clock and the wall clock.
     pub wall_offset_ms: i64,
 }
 

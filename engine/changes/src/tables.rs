@@ -54,7 +54,9 @@ pub fn delivered(queries: &dyn Queries) -> Result<Option<ChangeCursor>> {
 
 /// A captured table.
 pub struct Layout {
+    /// The table as its changes describe it.
     pub table: Arc<ChangedTable>,
+    /// One for each of its columns.
     pub columns: Vec<StoredColumn>,
     sql: String,
 }
@@ -63,6 +65,7 @@ pub struct Layout {
 pub struct StoredColumn {
     /// Counts the generated columns too.
     pub number: i32,
+    /// If so, SQLite may store a REAL as an integer.
     pub has_real_affinity: bool,
     /// Its type and its default, as in a CREATE TABLE.
     definition: (String, String),
@@ -92,6 +95,7 @@ impl StoredColumn {
 pub struct Captured {
     /// The database's capture settings.
     pub configuration: Configuration,
+    /// The tables, by name.
     pub tables: BTreeMap<String, Arc<Layout>>,
     /// The table and the statement of each of their indexes, by name.
     indexes: BTreeMap<String, (String, String)>,

@@ -24,19 +24,8 @@ impl Node {
 
     /// Waits until [`Node::is_leader`] equals `leading`. Returns false on timeout.
     ///
-    /// ```no_run
-    /// use std::time::Duration;
-    ///
-    /// # fn send_reminders() {}
-    /// # fn example(node: &ringlite::Node) -> ringlite::Result<()> {
-    /// loop {
-    ///     node.wait_for_leadership(true, Duration::MAX)?;
-    ///     while !node.wait_for_leadership(false, Duration::from_secs(60))? {
-    ///         send_reminders();
-    ///     }
-    /// }
-    /// # }
-    /// ```
+    /// Leadership can move at any time, so it does not keep two nodes from running a job
+    /// concurrently. The manual's guide "Leases for jobs" shows how to ensure that.
     ///
     /// # Errors
     /// [`Error::Stopped`].

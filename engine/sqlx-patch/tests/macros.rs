@@ -69,3 +69,8 @@ async fn any_pool_uses_ringlite_for_urls_of_sqlite() -> sqlx::Result<()> {
     assert_eq!(query.fetch_one(&pool).await?.get::<i64, _>("sum"), 2);
     Ok(())
 }
+
+#[test]
+fn generic_programs_find_the_name_of_sqlite() {
+    assert_eq!(<sqlx::Sqlite as sqlx::Database>::NAME, "SQLite");
+}

@@ -17,7 +17,11 @@ impl Database for Ringlite {
     type ArgumentBuffer = Vec<rusqlite::types::Value>;
     type Statement = crate::RingliteStatement;
 
-    const NAME: &'static str = "Ringlite";
+    /// Programs that are generic over the database choose their SQL dialect by it.
+    const NAME: &'static str = cfg_select! {
+        feature = "replaces-sqlite" => "SQLite",
+        _ => "Ringlite",
+    };
     const URL_SCHEMES: &'static [&'static str] = &["ringlite", "sqlite"];
 }
 

@@ -7,6 +7,7 @@ use futures_core::stream::BoxStream;
 use futures_lite::{StreamExt as _, stream};
 use ringlite_replica::request::Work;
 use ringlite_replica::rows::Value;
+use ringlite_syntax::tokens::{is_one_of, tokens};
 #[cfg(feature = "offline")]
 use sqlx_core::describe::Describe;
 use sqlx_core::executor::{Execute, Executor};
@@ -26,8 +27,9 @@ impl RingliteConnection {
     /// Compiles a statement without running it, and returns the columns of a `SELECT`.
     async fn check(&mut self, step: &Step) -> Result<Arc<[RingliteColumn]>, Error> {
         let nulls = || vec![Value::Null; step.parameter_count()];
-        // Compiling a PRAGMA may apply it.
-        if step.kind != StepKind::Other {
+        // Compiling a PRAGMA may apply it, and EXPLAIN cannot be nested.
+        let verb = tokens(&step.sql).next().unwrap_or_default();
+        if !is_one_of(verb, &["PRAGMA", "EXPLAIN"]) {
             let explain = format!("EXPLAIN QUERY PLAN {}", step.sql);
             self.read(Work::query(&explain, nulls())).await?;
         }
@@ -36,7 +38,8 @@ impl RingliteConnection {
         }
         let select = step.sql.trim_end_matches(';');
         let empty = Work::query(&format!("SELECT * FROM ({select}\n) LIMIT 0"), nulls());
-        Ok(RingliteColumn::all_of(&self.read(empty).await?.into_rows()))
+        let columns = RingliteColumn::all_of(&self.read(empty).await?.into_rows());
+        Ok(RingliteColumn::with_repeated_names(&columns, select))
     }
 }
 

@@ -42,6 +42,23 @@ impl RingliteColumn {
         columns.collect()
     }
 
+    /// Restores the names of a `SELECT` that has run as a subquery, where SQLite renames the
+    /// second `id` to `id:1`.
+    pub(crate) fn with_repeated_names(columns: &[Self], select: &str) -> Arc<[Self]> {
+        let restored = columns.iter().cloned().map(|mut column| {
+            let earlier = &columns[..column.ordinal];
+            if let Some((name, number)) = column.name.rsplit_once(':')
+                && number.parse::<u32>().is_ok()
+                && earlier.iter().any(|it| it.name.eq_ignore_ascii_case(name))
+                && !select.contains(&column.name)
+            {
+                column.name.truncate(name.len());
+            }
+            column
+        });
+        restored.collect()
+    }
+
     /// Of several columns with this name, the last one counts, as in the SQLite driver.
     pub(crate) fn position(columns: &[Self], name: &str) -> Result<usize, Error> {
         let position = columns.iter().rposition(|column| column.name == name);

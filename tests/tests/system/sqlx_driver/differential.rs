@@ -6,7 +6,8 @@ use ringlite_sqlx::{Ringlite, RingliteConnection, RingliteRow};
 use sqlx::types::chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime};
 use sqlx::types::time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
 use sqlx::{
-    AssertSqlSafe, Column as _, Connection as _, Decode, Executor as _, Row, Type, ValueRef as _,
+    AssertSqlSafe, Column as _, Connection as _, Decode, Executor as _, Row, SqlSafeStr as _,
+    Statement, Type, ValueRef as _,
 };
 use sqlx_sqlite::{Sqlite, SqliteConnection, SqliteRow};
 
@@ -127,5 +128,45 @@ fn first_rows_have_the_same_names_and_types() {
             .unwrap()
             .get_unchecked(0);
         assert_eq!(found, expected);
+    });
+}
+
+/// The names of a statement's columns, or the error.
+fn names<S: Statement>(statement: sqlx::Result<S>) -> Result<Vec<String>, String> {
+    let statement = statement.map_err(|error| error.to_string())?;
+    let columns = statement.columns().iter();
+    Ok(columns.map(|column| column.name().to_owned()).collect())
+}
+
+#[test]
+fn prepared_statements_have_the_same_names_and_errors() {
+    in_both_modes(async |url| {
+        let (mut ours, mut theirs) = connect(url).await;
+        let schema = "CREATE TABLE t (id, n)";
+        ours.execute(schema).await.unwrap();
+        theirs.execute(schema).await.unwrap();
+        for sql in [
+            "SELECT * FROM t, t AS b, t AS c, t AS d, t AS e, t AS f, t AS g",
+            "SELECT id, n AS ID, 1 AS \"id:7\" FROM t; -- a comment",
+            "SELCT 1",
+            "CREATE INDEX i ON t (missing)",
+            "CREATE TABLE t (id)",
+            "DROP TABLE t",
+            "CREATE TEMPORARY TABLE t (other)",
+            "ALTER TABLE t ADD later",
+            "BEGIN IMMEDIATE",
+            "SAVEPOINT a",
+            "COMMIT",
+            "VACUUM",
+            // None of them has run.
+            "SELECT * FROM t",
+        ] {
+            let expected = names(theirs.prepare(sql.into_sql_str()).await);
+            let found = names(ours.prepare(sql.into_sql_str()).await);
+            assert_eq!(found, expected, "{sql}");
+        }
+        ours.execute("BEGIN; COMMIT").await.unwrap();
+        let explain = "EXPLAIN SELECT 1".into_sql_str();
+        ours.prepare(explain).await.unwrap();
     });
 }

@@ -102,20 +102,25 @@ encode!(
     [const N: usize] [u8; N] => |it| Value::Blob(it.to_vec())
 );
 decode!(['r] &'r [u8] => |it| it.bytes());
-decode!(['r] Vec<u8> => |it| it.bytes().map(<[u8]>::to_vec));
-decode!(['r, const N: usize] [u8; N] => |it| Ok(it.bytes()?.try_into()?));
+decode!(['r] Vec<u8> => |it| it.converted_bytes().map(Cow::into_owned));
+decode!(['r, const N: usize] [u8; N] => |it| Ok(it.converted_bytes()?[..].try_into()?));
 
 #[cfg(feature = "json")]
 mod json {
     use serde::{Deserialize, Serialize};
+    use serde_json::Deserializer;
     use sqlx_core::types::Json;
 
-    use super::Value;
+    use super::{Cow, Value};
 
     sql_type!([T] Json<T> => Text [Blob]);
     encode!([T: Serialize] Json<T> => |it| Value::Text(serde_json::to_string(&it.0)?));
     decode!(['r, T: 'r + Deserialize<'r>] Json<T> => |it| {
-        Ok(Json(serde_json::from_slice(it.bytes()?)?))
+        Ok(Json(match it.converted_bytes()? {
+            Cow::Borrowed(bytes) => serde_json::from_slice(bytes)?,
+            // A column of type JSON has numeric affinity, so it stores `5` as a number.
+            Cow::Owned(digits) => T::deserialize(&mut Deserializer::from_reader(&*digits))?,
+        }))
     });
 }
 

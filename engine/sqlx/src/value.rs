@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use rusqlite::types::Value;
+use rusqlite::types::{FromSql, Value};
 use sqlx_core::error::BoxDynError;
 use sqlx_core::type_info::TypeInfo;
 
@@ -105,7 +105,7 @@ impl PartialEq for RingliteValueRef<'_> {
 }
 
 /// As in the SQLite driver, NULL decodes as zero or as empty, unless the target is an `Option`.
-/// Other storage classes get here only through the unchecked methods.
+/// Other storage classes get here only through the unchecked methods, which `query!` uses too.
 impl<'r> RingliteValueRef<'r> {
     /// A NULL has the type of its column.
     pub(crate) fn new(value: &'r Value, column: RingliteTypeInfo) -> Self {
@@ -120,7 +120,8 @@ impl<'r> RingliteValueRef<'r> {
             Value::Null => Ok(0),
             Value::Integer(number) => Ok(*number),
             Value::Real(number) => Ok(*number as i64),
-            Value::Text(_) | Value::Blob(_) => Ok(self.text()?.trim().parse()?),
+            Value::Text(text) if let Ok(number) = text.parse() => Ok(number),
+            Value::Text(_) | Value::Blob(_) => self.cast("INTEGER"),
         }
     }
 
@@ -129,7 +130,24 @@ impl<'r> RingliteValueRef<'r> {
             Value::Null => Ok(0.0),
             Value::Integer(number) => Ok(*number as f64),
             Value::Real(number) => Ok(*number),
-            Value::Text(_) | Value::Blob(_) => Ok(self.text()?.trim().parse()?),
+            // Unlike SQLite, Rust also parses "inf" and "NaN".
+            Value::Text(text) if let Ok(number @ f64::MIN..=f64::MAX) = text.parse() => Ok(number),
+            Value::Text(_) | Value::Blob(_) => self.cast("REAL"),
+        }
+    }
+
+    /// Leaves a rare conversion to SQLite, because only it is sure to choose the same digits.
+    fn cast<T: FromSql>(self, class: &str) -> Result<T, BoxDynError> {
+        let sqlite = rusqlite::Connection::open_in_memory()?;
+        let sql = format!("SELECT CAST(? AS {class})");
+        Ok(sqlite.query_one(&sql, [self.0], |row| row.get(0))?)
+    }
+
+    /// Unlike [`bytes`](Self::bytes), it converts a number to its text.
+    pub(crate) fn converted_bytes(self) -> Result<Cow<'r, [u8]>, BoxDynError> {
+        match self.0 {
+            Value::Integer(_) | Value::Real(_) => Ok(self.string()?.into_bytes().into()),
+            _ => self.bytes().map(Cow::Borrowed),
         }
     }
 
@@ -152,11 +170,7 @@ impl<'r> RingliteValueRef<'r> {
     pub(crate) fn string(self) -> Result<String, BoxDynError> {
         match self.0 {
             Value::Integer(number) => Ok(number.to_string()),
-            // Only SQLite itself is sure to choose the same digits.
-            Value::Real(number) => {
-                let sqlite = rusqlite::Connection::open_in_memory()?;
-                Ok(sqlite.query_one("SELECT CAST(? AS TEXT)", [number], |row| row.get(0))?)
-            }
+            Value::Real(_) => self.cast("TEXT"),
             _ => self.text().map(str::to_owned),
         }
     }

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use ringlite_sqlx::{Ringlite, RingliteConnection, RingliteRow};
+use sqlx::types::Json;
 use sqlx::types::chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime};
 use sqlx::types::time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
 use sqlx::{
@@ -77,6 +78,26 @@ fn times_are_read_in_every_form() {
     compare::<PrimitiveDateTime>(&ours, &theirs);
     compare::<Date>(&ours, &theirs);
     compare::<Time>(&ours, &theirs);
+}
+
+/// `query!` decodes in this way, whatever the storage class of a value is.
+#[test]
+fn unchecked_conversions_have_the_same_results() {
+    let sql = "VALUES (NULL), (5), (-2.5), (1e20), (''), ('7'), (' +7 '), ('7.9'), ('1e3'), \
+               ('12 kg'), ('TRUE'), ('inf'), ('NaN'), ('1e999'), ('99999999999999999999'), \
+               (x'3132'), (x'ff')";
+    let (mut ours, mut theirs) = block_on(connect(":memory:"));
+    macro_rules! compare {
+        ($($rust:ty),*) => {$(
+            let our_rows = block_on(ours.fetch_all(sql)).unwrap();
+            for (our, their) in our_rows.iter().zip(block_on(theirs.fetch_all(sql)).unwrap()) {
+                let expected = their.try_get_unchecked::<$rust, _>(0).ok();
+                let found = our.try_get_unchecked::<$rust, _>(0).ok();
+                assert_eq!(found, expected, "{our:?} as {}", stringify!($rust));
+            }
+        )*};
+    }
+    compare!(bool, u8, i64, f64, String, Vec<u8>, [u8; 1], Json<f64>);
 }
 
 /// The names of a row's columns, their types, and the types of its values.

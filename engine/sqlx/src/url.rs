@@ -51,7 +51,10 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
             _ => others.push(parameter),
         }
     }
-    if let Some(rest) = path.strip_prefix("ringlite://") {
+    // `AnyPool` and others normalise the URL. They take `ringlite:` for a host with an empty port,
+    // and drop the colon.
+    let normalised = (path.strip_prefix("ringlite//")).filter(|_| url.starts_with("sqlite://"));
+    if let Some(rest) = path.strip_prefix("ringlite://").or(normalised) {
         if mode == Mode::Memory {
             return Err("a cluster has no in-memory databases: use sqlite::memory:".to_owned());
         }
@@ -193,7 +196,10 @@ mod tests {
             format!("sqlite:{plain}"),
             format!("sqlite://{plain}?mode=rwc"),
         ] {
-            assert!(location(&url).unwrap() == location(plain).unwrap(), "{url}");
+            let normalised = sqlx_core::Url::parse(&url).unwrap().to_string();
+            for url in [url, normalised] {
+                assert!(location(&url).unwrap() == location(plain).unwrap(), "{url}");
+            }
         }
         for (url, name) in [
             (":memory:", None),

@@ -160,11 +160,11 @@ impl Run {
             // The caller's transaction may have the write lock, so it cannot wait for others.
             if !self.lock.is_held() && !waiting.is_nested() {
                 self.lock.acquire(waiting).await?;
-                for setting in Vec::from_iter(self.lock.carried().settings.iter()) {
-                    self.session.rows(&setting.statement()).await?;
-                }
                 self.await_others(history, waiting).await?;
                 continue;
+            }
+            for setting in Vec::from_iter(self.lock.take_inherited().iter()) {
+                self.session.rows(&setting.statement()).await?;
             }
             let listed = std::mem::take(&mut self.listed);
             if !listed.is_empty() {

@@ -61,6 +61,8 @@ pub(super) struct Lock {
     /// `None` unless it has been acquired.
     renewed: Option<Instant>,
     carried: Carried,
+    /// The settings that came with the lock, until the session gets them.
+    inherited: Settings,
 }
 
 impl Lock {
@@ -70,6 +72,7 @@ impl Lock {
             owner: random(),
             renewed: None,
             carried: Carried::default(),
+            inherited: Settings::NONE,
         }
     }
 
@@ -85,6 +88,11 @@ impl Lock {
 
     pub(super) fn carried(&self) -> Carried {
         self.carried
+    }
+
+    /// The settings that the session needs before its next step.
+    pub(super) fn take_inherited(&mut self) -> Settings {
+        std::mem::take(&mut self.inherited)
     }
 
     /// Stores that in the open transaction.
@@ -111,6 +119,7 @@ impl Lock {
             waiting.pause().await?;
         }
         self.renewed = Some(Instant::now());
+        self.inherited = self.carried.settings;
         Ok(())
     }
 

@@ -157,13 +157,13 @@ fn a_run_that_takes_over_gets_the_pragmas_of_earlier_steps() {
 
 #[test]
 fn a_run_that_takes_over_while_it_waits_for_a_step_passes_the_pragmas_on() {
-    block_on(async {
+    let take_over = async |is_continued_by_a_third: bool| {
         let options = RingliteConnectOptions::new().foreign_keys(true);
         let pool = RinglitePool::connect_with(options).await.unwrap();
         pool.execute("CREATE TABLE t (n)").await.unwrap();
         let inserts = INSERT.repeat(PARTS as usize);
         let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF; {inserts}");
-        let migrator = migrator(&[TABLES, &off, REBUILD]);
+        let migrator = migrator(&[TABLES, &off, "REPLACE INTO parent VALUES (1)"]);
         let (steps, table) = (Vec::from_iter(migrator.iter()), "_sqlx_migrations");
         let mut stalled = pool.acquire().await.unwrap();
         let mut second = pool.acquire().await.unwrap();
@@ -181,9 +181,14 @@ fn a_run_that_takes_over_while_it_waits_for_a_step_passes_the_pragmas_on() {
         applied.unwrap();
         assert_eq!(dirty.unwrap(), None);
 
-        migrator.run(&pool).await.unwrap();
+        if is_continued_by_a_third {
+            migrator.run(&pool).await.unwrap();
+        } else {
+            second.apply(table, steps[2]).await.unwrap();
+        }
         assert_eq!(count(&pool, "child").await, 1);
-    });
+    };
+    block_on(zip(take_over(false), take_over(true)));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Splits SQL that arrives in chunks into statements, in linear time.
 
-use crate::tokens::{Terminator, first_token, is_blank, is_one_of};
+use crate::tokens::{Terminator, first_token, is_blank, is_one_of, tokens};
 
 /// The position within a statement, as far as it decides whether a semicolon ends it. The body of a
 /// trigger has semicolons of its own and ends with `; END;`. The rules are those of
@@ -82,9 +82,11 @@ impl Script {
         self.open == Some(Terminator::Newline)
     }
 
-    /// Whether the incomplete text has more than whitespace and comments.
-    pub(crate) fn is_in_statement(&self) -> bool {
-        self.state != State::Start
+    /// Whether the incomplete statement is a CREATE.
+    pub(crate) fn is_in_create(&self) -> bool {
+        tokens(&self.pending)
+            .next()
+            .is_some_and(|first| is_one_of(first, &["CREATE"]))
     }
 
     /// Ends the script and returns its last statement, if that has no semicolon.

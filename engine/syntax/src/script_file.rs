@@ -164,9 +164,9 @@ impl<R: BufRead> ScriptFile<R> {
             pieces.extend(statements.map(|sql| self.statement(sql)));
         }
         // A dump must load even if a comment within its schema has a carriage return.
-        let may_be_dump = self.line > 1 && self.script.is_in_statement();
+        let may_be_dump = || self.line > 1 && self.script.is_in_create();
         self.is_after_return =
-            text.ends_with(b"\r") && self.script.is_in_line_comment() && !may_be_dump;
+            text.ends_with(b"\r") && self.script.is_in_line_comment() && !may_be_dump();
         self.is_at_line_start = text.ends_with(b"\n");
         self.line += u64::from(self.is_at_line_start);
         Some(text.len())
@@ -363,6 +363,7 @@ mod tests {
             "-- pets\rCREATE TABLE t (a);\r",
             "DELETE FROM t -- one\r\r WHERE a = 1;\r\n",
             "SELECT 1;\n-- pets\rSELECT 2;",
+            "SELECT 1;\nDELETE FROM t -- one\rWHERE a = 1;\r",
             "# pets\rSELECT 2;",
             ".timer on\rSELECT 2;",
         ] {

@@ -62,7 +62,10 @@ impl ReservedSpace {
     /// Whether there is a spare segment, or free space for one.
     pub(super) fn can_supply(&self, segment_bytes: u64) -> bool {
         let mut spares = SPARE_SEGMENTS.iter();
-        spares.any(|name| self.directory.join(name).exists()) || !self.has_less(segment_bytes)
+        // A crash can interrupt the allocation of a spare.
+        let is_whole = |file: std::fs::Metadata| file.len() >= segment_bytes;
+        spares.any(|name| self.directory.join(name).metadata().is_ok_and(is_whole))
+            || !self.has_less(segment_bytes)
     }
 
     /// Renames a spare segment to `to`. Returns whether there was one.

@@ -584,6 +584,8 @@ pub enum DatabaseEffect {
         id: DatabaseId,
         /// The database's name.
         name: String,
+        /// As for [`DatabaseEffect::Create`].
+        is_optional: bool,
     },
     /// Delete the file of a restore.
     DiscardRestore {

@@ -34,6 +34,17 @@ fn sync_file_system(path: &Path) -> Result<bool, VfsError> {
     }
 }
 
+/// Does without an optional database if the disk has no space for its file.
+fn unless_disk_full(
+    opened: Result<Option<Input>, VfsError>,
+    is_optional: bool,
+) -> Result<Option<Input>, VfsError> {
+    match opened {
+        Err(error) if is_optional && error.is_disk_full() => Ok(None),
+        opened => opened,
+    }
+}
+
 impl Sql {
     /// Performs an effect of the replica. Returns the input that reports its result, if any.
     pub fn perform(&mut self, effect: DatabaseEffect) -> Result<Option<Input>, VfsError> {
@@ -54,10 +65,8 @@ impl Sql {
                 page_size,
                 is_optional,
             } => {
-                return match self.create_database(id, &name, page_size) {
-                    Err(error) if is_optional && error.is_disk_full() => Ok(None),
-                    created => created.map(Some),
-                };
+                let created = self.create_database(id, &name, page_size);
+                return unless_disk_full(created.map(Some), is_optional);
             }
             DatabaseEffect::ComputeDigest {
                 database,
@@ -69,8 +78,13 @@ impl Sql {
             }
             DatabaseEffect::BeginRestore { restore } => self.begin_restore(restore)?,
             DatabaseEffect::WriteRestore { restore, bytes } => self.write_restore(restore, bytes),
-            DatabaseEffect::FinishRestore { restore, id, name } => {
-                return self.finish_restore(restore, id, &name);
+            DatabaseEffect::FinishRestore {
+                restore,
+                id,
+                name,
+                is_optional,
+            } => {
+                return unless_disk_full(self.finish_restore(restore, id, &name), is_optional);
             }
             DatabaseEffect::DiscardRestore { restore } => self.discard_restore(restore),
             DatabaseEffect::Judge { database, verdict } => self.judge(database, verdict),
@@ -188,13 +202,14 @@ impl Sql {
         name: &str,
         page_size: PageSize,
     ) -> Result<Input, VfsError> {
-        // The file that this entry has made before has no data, unless it was overwritten.
         let path = self.directory.join(name);
-        let is_made_here = database_mark::is_set_to(&path, id.0.0);
-        if is_made_here && ringlite_vfs::page_size_if_new(&path) == Some(page_size) {
+        let is_of_another = database_mark::belongs_to_another(&path, id.0.0).unwrap_or(true);
+        if !is_of_another && ringlite_vfs::page_size_if_new(&path) == Some(page_size) {
             // It stays until it is replaced. On a full disk, its removal might free no space.
             self.vfs.close(name);
         } else {
+            // The file that this entry has made before has no data, unless it was overwritten.
+            let is_made_here = database_mark::is_set_to(&path, id.0.0);
             self.free_name(name, !is_made_here && self.is_leftover(id, name))?;
         }
         let page_one = ringlite_vfs::first_page(page_size);

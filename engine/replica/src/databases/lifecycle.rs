@@ -135,8 +135,13 @@ impl Databases {
         name: &str,
         page_size: PageSize,
     ) {
-        let is_optional = self.ended.contains(&id);
+        let is_optional = self.ends_in_replay(id);
         (self.catalogue).create_database(context, id, name, page_size, is_optional);
+    }
+
+    /// Whether the log that is being replayed drops or replaces a database later.
+    pub(crate) fn ends_in_replay(&self, id: DatabaseId) -> bool {
+        self.ended.contains(&id)
     }
 
     /// Removes a database whose drop is committed. Returns its name, unless it was removed before.

@@ -359,6 +359,7 @@ impl Catalogue {
         restore: RestoreId,
         arrival: &Arrival,
         name: &str,
+        is_optional: bool,
     ) -> bool {
         // The real page size is read from the file when it is opened.
         let page_size = PageSize::DEFAULT;
@@ -375,10 +376,13 @@ impl Catalogue {
             context.effects.push_back(Effect::Halt { reason });
             return false;
         }
-        let name = name.to_owned();
-        context
-            .effects
-            .push_back(DatabaseEffect::FinishRestore { restore, id, name }.into());
+        let finish = DatabaseEffect::FinishRestore {
+            restore,
+            id,
+            name: name.to_owned(),
+            is_optional,
+        };
+        context.effects.push_back(finish.into());
         true
     }
 }

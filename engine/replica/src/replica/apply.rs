@@ -273,11 +273,9 @@ impl Replica {
             // The manifest lists the new database, unless a later entry drops it.
             return;
         };
-        if self
-            .databases
-            .catalogue
-            .install_restored(&mut self.context, id, restore, &arrival, name)
-        {
+        let is_optional = self.databases.ends_in_replay(id);
+        let (catalogue, context) = (&mut self.databases.catalogue, &mut self.context);
+        if catalogue.install_restored(context, id, restore, &arrival, name, is_optional) {
             self.resume_opening(name);
         }
     }

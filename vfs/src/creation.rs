@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::closed_file::seems_to_match_checksums;
 use crate::error::VfsError;
 use crate::page::PageSize;
 use crate::page_sums::{self, PageSumsBuilder};
@@ -112,18 +111,18 @@ pub fn create_marked_database_file(
         }
         Err(reason) => return Err(VfsError::NotADatabase { path, reason }),
     };
-    match fs::read(&path) {
-        Ok(existing) if existing != page_one => return Err(VfsError::FileDiffers { path }),
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            return Err(VfsError::io("read", &path, source));
-        }
-        _ => {}
-    }
+    let exists = match fs::read(&path) {
+        Ok(existing) if existing == page_one => true,
+        Ok(_) => return Err(VfsError::FileDiffers { path }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(source) => return Err(VfsError::io("read", &path, source)),
+    };
     let mut sums = PageSumsBuilder::new(page_size);
     sums.update(page_one);
+    let is_complete = exists && sums.is_installed(directory, name);
     let written = sums.install_unsynced(directory, name);
     match written.and_then(|()| write_whole(&path, page_one, mark)) {
-        Err(error) if error.is_disk_full() && seems_to_match_checksums(directory, name) => Ok(()),
+        Err(error) if is_complete && error.is_disk_full() => Ok(()),
         written => written,
     }
 }

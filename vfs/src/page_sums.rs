@@ -428,6 +428,11 @@ impl PageSumsBuilder {
         self.write(directory, name, |_| Ok(()))
     }
 
+    /// Whether the database `name` has exactly these checksums.
+    pub(crate) fn is_installed(&self, directory: &Path, name: &str) -> bool {
+        fs::read(path_of(directory, name)).is_ok_and(|stored| stored == self.sums)
+    }
+
     fn write(
         mut self,
         directory: &Path,

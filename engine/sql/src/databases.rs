@@ -65,8 +65,8 @@ impl Sql {
                 page_size,
                 is_optional,
             } => {
-                let created = self.create_database(id, &name, page_size);
-                return unless_disk_full(created.map(Some), is_optional);
+                let created = self.create_database(id, &name, page_size).map(Some);
+                return unless_disk_full(created, is_optional);
             }
             DatabaseEffect::ComputeDigest {
                 database,
@@ -108,9 +108,7 @@ impl Sql {
                 return self.prefer_file(database, index);
             }
             DatabaseEffect::ReportUnverifiedPages { database } => {
-                let file = self.databases.get(&database);
-                let has_any = file.is_some_and(Database::report_unverified_pages);
-                return Ok((!has_any).then_some(Input::PagesVerified { database }));
+                return Ok(self.report_unverified_pages(database));
             }
             DatabaseEffect::RollBack { database, to } => {
                 let rolled_back = self.roll_back(database, &to)?;
@@ -118,6 +116,12 @@ impl Sql {
             }
         }
         Ok(None)
+    }
+
+    fn report_unverified_pages(&self, database: DatabaseId) -> Option<Input> {
+        let file = self.databases.get(&database);
+        let has_any = file.is_some_and(Database::report_unverified_pages);
+        (!has_any).then_some(Input::PagesVerified { database })
     }
 
     fn prune(

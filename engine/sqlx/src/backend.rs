@@ -6,6 +6,7 @@ use ringlite_api::Database;
 use ringlite_replica::request::SessionOptions;
 use ringlite_session::ExclusiveSession;
 use ringlite_sql::settings::Settings;
+use rusqlite::ffi;
 use sqlx_core::Error;
 
 use crate::error::database_error;
@@ -60,7 +61,7 @@ impl Backend {
             }
         };
         if !creates {
-            backend.session.probe().await.map_err(database_error)?;
+            backend.session.probe().await.map_err(opening_error)?;
         }
         Ok(backend)
     }
@@ -96,4 +97,14 @@ impl Backend {
             host: self.host.clone(),
         }
     }
+}
+
+/// SQLite reports a missing database as `SQLITE_CANTOPEN`.
+fn opening_error(error: ringlite_replica::Error) -> Error {
+    database_error(match error.code() {
+        ffi::SQLITE_NOTFOUND => {
+            ringlite_replica::Error::misuse(ffi::SQLITE_CANTOPEN, error.to_string())
+        }
+        _ => error,
+    })
 }

@@ -68,6 +68,7 @@ pub struct RingliteConnection {
     #[cfg(feature = "migrate")]
     pub(crate) migration_run: Option<Box<crate::migration_run::Run>>,
     pub(crate) last_insert_rowid: i64,
+    pub(crate) is_read_only: bool,
     pub(crate) log_settings: LogSettings,
 }
 
@@ -84,6 +85,7 @@ impl RingliteConnection {
             #[cfg(feature = "migrate")]
             migration_run: None,
             last_insert_rowid: 0,
+            is_read_only: options.query_only() == Some(true),
             log_settings: options.log_settings.clone(),
         }
     }

@@ -95,7 +95,13 @@ impl<'c> Cursor<'c> {
         let step = &self.plan[self.next_step];
         self.next_step += 1;
         let values = step.bind(&mut self.arguments, self.next_step == self.plan.len())?;
-        let (source, kind) = (Source::text(Arc::clone(&step.sql), values), step.kind);
+        // As with SQLite, the PRAGMA succeeds, and the connection stays read-only.
+        let sql = if self.connection.is_read_only && step.sets_query_only() {
+            "PRAGMA query_only = ON".into()
+        } else {
+            Arc::clone(&step.sql)
+        };
+        let (source, kind) = (Source::text(sql, values), step.kind);
         let batch = match (kind, self.wanted) {
             (StepKind::Write, _) => {
                 let executed = self.connection.write(Work::Execute(source)).await?;
@@ -154,7 +160,7 @@ impl<'c> Cursor<'c> {
         }
     }
 
-    /// A reply with rows lacks it.
+    /// A reply with rows does not include the last inserted rowid, so this requests it.
     async fn read_last_insert_rowid(&mut self) -> Result<(), Error> {
         let has_committed = !self.connection.session.in_transaction();
         let work = Work::query("SELECT last_insert_rowid()", Vec::new());

@@ -215,7 +215,7 @@ impl RingliteConnectOptions {
         self
     }
 
-    fn query_only(&self) -> Option<bool> {
+    pub(crate) fn query_only(&self) -> Option<bool> {
         self.is_immutable.then_some(true).or(self.is_read_only)
     }
 

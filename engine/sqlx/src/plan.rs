@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use sqlx_core::Error;
 
 use crate::error::database_error;
@@ -58,11 +60,19 @@ pub(crate) fn plan(sql: &str) -> Result<Plan, Error> {
 }
 
 fn position_of(name: &str) -> Option<usize> {
-    let number: usize = name.strip_prefix(['?', '$'])?.parse().ok()?;
-    number.checked_sub(1)
+    // `$1::text`, which is a cast in PostgreSQL, is one name in SQLite.
+    let digits = name.strip_prefix(['?', '$'])?.split("::").next()?;
+    digits.parse::<usize>().ok()?.checked_sub(1)
 }
 
 impl Step {
+    /// Whether it is `PRAGMA query_only` with a value.
+    pub(crate) fn sets_query_only(&self) -> bool {
+        let has =
+            |words: &[&str]| tokens(&self.sql).any(|token| is_one_of(&unquoted(token), words));
+        is_one_of(first_keyword(&self.sql), &["PRAGMA"]) && has(&["query_only"]) && has(&["=", "("])
+    }
+
     pub(crate) fn parameter_count(&self) -> usize {
         self.parameters.len()
     }
@@ -109,6 +119,7 @@ mod tests {
     fn numbered_parameters_repeat_and_anonymous_ones_continue() {
         assert_eq!(bound("SELECT ?, ?").unwrap(), [[10, 20]]);
         assert_eq!(bound("SELECT $2, $1, $2").unwrap(), [[20, 10]]);
+        assert_eq!(bound("SELECT $2::text").unwrap(), [[20]]);
         assert_eq!(bound("SELECT ?1; SELECT ?1").unwrap(), [[10], [10]]);
         assert_eq!(
             bound("SELECT ?; SELECT ?; SELECT ?").unwrap(),

@@ -19,6 +19,7 @@ fn options_take_effect() {
             .await
             .unwrap_err();
         assert!(error.to_string().contains("app"), "{error}");
+        assert_eq!(error.as_database_error().unwrap().code().unwrap(), "14");
         let mut first = options
             .auto_vacuum(SqliteAutoVacuum::Full)
             .connect()
@@ -53,6 +54,19 @@ fn options_take_effect() {
 
         let error = options.filename("app.db").connect().await.unwrap_err();
         assert!(error.to_string().contains("ringlite restore"), "{error}");
+    });
+}
+
+#[test]
+fn no_pragma_makes_a_read_only_connection_writable() {
+    block_on(async {
+        let options = RingliteConnectOptions::new().read_only(true);
+        let mut connection = options.connect().await.unwrap();
+        for pragma in ["PRAGMA query_only = OFF", "pragma main.\"query_only\"(0)"] {
+            connection.execute(pragma).await.unwrap();
+            let error = connection.execute("CREATE TABLE t (n)").await.unwrap_err();
+            assert!(error.to_string().contains("readonly"), "{error}");
+        }
     });
 }
 

@@ -169,10 +169,9 @@ impl VfsError {
     }
 }
 
-/// Whether the error means that the disk is full or the user's quota is exceeded.
-pub(crate) fn is_disk_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+/// Whether the error of a regular file means that the disk is full or the user's quota is exceeded.
+/// While a full btrfs takes a snapshot it cannot overwrite in place, and reports that as EAGAIN.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull, WouldBlock};
+    matches!(error.kind(), StorageFull | QuotaExceeded | WouldBlock)
 }

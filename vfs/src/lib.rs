@@ -151,7 +151,7 @@ pub use creation::{
 };
 pub use database::Database;
 pub use disk_wait::{DiskWait, Missing, with_disk_wait};
-pub use error::VfsError;
+pub use error::{VfsError, is_disk_full};
 pub use extensions::Extension;
 pub use frames::Pruned;
 pub use growth::GrowthLimit;

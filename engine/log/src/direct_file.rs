@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringlite_vfs::is_disk_full;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use super::StorageError;
-use super::reserved_space::is_disk_full;
 use ringlite_runtime::direct_io;
 use ringlite_runtime::executor::{self, DmaBuffer};
 

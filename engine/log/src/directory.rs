@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
+use ringlite_vfs::is_disk_full;
 
 use super::branch::Branch;
 use super::directory_lock::DirectoryLock;
@@ -19,7 +20,7 @@ use super::identity::{self, Claim, ClaimReason, Identity, KnownMember, StoredPle
 use super::manifest::{self, Stamp};
 use super::pending_recovery::impossible;
 use super::recovery::Recovered;
-use super::reserved_space::{ReservedSpace, is_disk_full};
+use super::reserved_space::ReservedSpace;
 use super::shard_directory::{self, ShardDirectory, count_shards};
 use super::{StorageError, copy_on_write, predecessors, set_aside, version_check};
 

@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite_raft::{EntryId, LogIndex, NodeId, RecordVersion, Term};
+use ringlite_vfs::is_disk_full;
 
-use super::reserved_space::is_disk_full;
 use super::{StorageError, redundant_copies};
 
 /// Each copy has its own block, so that no write touches both.

@@ -339,7 +339,7 @@ impl StorageError {
 
     /// Whether the file system has no space left.
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if reserved_space::is_disk_full(source))
+        matches!(self, Self::Io { source, .. } if ringlite_vfs::is_disk_full(source))
     }
 
     /// Whether the cause is a shortage that may pass: of disk space, memory or file descriptors.

@@ -141,8 +141,3 @@ fn fallocate(file: &File, flags: FallocateFlags, bytes: u64) -> io::Result<()> {
         allocated => Ok(allocated?),
     }
 }
-
-pub(super) fn is_disk_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded)
-}

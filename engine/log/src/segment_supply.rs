@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use super::StorageError;
 use super::direct_file::DirectFile;
-use super::reserved_space::{self, ReservedSpace, is_disk_full};
+use super::reserved_space::{self, ReservedSpace};
 use super::segment::{self, path_in, rename_off_thread, sync_names, unfinished_path_in};
 use ringlite_runtime::executor::{self, DmaBuffer, Signal};
+use ringlite_vfs::is_disk_full;
 
 /// Zeros are written in slices of this size, so that they delay commits only briefly.
 const ZERO_SLICE_BYTES: u64 = 256 << 10;

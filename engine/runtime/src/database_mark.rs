@@ -29,6 +29,11 @@ pub fn belongs_to_another(path: &Path, id: u64) -> io::Result<bool> {
     Ok(get(path)?.is_some_and(|mark| mark != id))
 }
 
+/// Whether the file is marked with the id of a database that was created later.
+pub fn belongs_to_later(path: &Path, id: u64) -> bool {
+    get(path).is_ok_and(|mark| mark > Some(id))
+}
+
 /// Corrects the mark of a file that is known to be this database. A file that was overwritten in
 /// place has kept its earlier one.
 pub fn correct(path: &Path, id: u64) {

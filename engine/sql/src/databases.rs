@@ -64,10 +64,7 @@ impl Sql {
                 name,
                 page_size,
                 is_optional,
-            } => {
-                let created = self.create_database(id, &name, page_size).map(Some);
-                return unless_disk_full(created, is_optional);
-            }
+            } => return self.create_unless_needless(id, &name, page_size, is_optional),
             DatabaseEffect::ComputeDigest {
                 database,
                 at,
@@ -197,6 +194,23 @@ impl Sql {
         for database in self.databases.values() {
             database.set_writable(writable);
         }
+    }
+
+    fn create_unless_needless(
+        &mut self,
+        id: DatabaseId,
+        name: &str,
+        page_size: PageSize,
+        is_optional: bool,
+    ) -> Result<Option<Input>, VfsError> {
+        // The replay will need the file of the name's next database, and may lack space for it.
+        if is_optional && database_mark::belongs_to_later(&self.directory.join(name), id.0.0) {
+            return Ok(None);
+        }
+        unless_disk_full(
+            self.create_database(id, name, page_size).map(Some),
+            is_optional,
+        )
     }
 
     /// Creates a database's file and opens it.
@@ -416,11 +430,21 @@ impl Sql {
         id: DatabaseId,
         name: &str,
     ) -> Result<Option<Input>, VfsError> {
-        let Some(file) = self.restores.remove(&restore) else {
+        let Some(mut file) = self.restores.remove(&restore) else {
             return Ok(None);
         };
-        self.free_name(name, self.is_leftover(id, name))?;
-        file.finish(&self.directory, name, id)?;
+        let is_leftover = self.is_leftover(id, name);
+        let is_installed =
+            is_leftover && database_mark::is_set_to(&self.directory.join(name), id.0.0);
+        match file.finish(id) {
+            // A replay finds the file that this entry has installed before.
+            Err(error) if is_installed && error.is_disk_full() => self.vfs.close(name),
+            finished => {
+                let sums = finished?;
+                self.free_name(name, is_leftover)?;
+                file.install(sums, &self.directory, name)?;
+            }
+        }
         let database = self.vfs.open(name)?;
         Ok(Some(self.opened(id, database)))
     }

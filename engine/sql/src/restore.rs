@@ -94,33 +94,37 @@ impl RestoreFile {
         self.chunks.is_some() && writer.any(JoinHandle::is_finished)
     }
 
-    /// Installs the complete file and its checksums as the database `name`, which must not exist in
+    /// Waits until all chunks are written, marks the file, and returns its checksums. Call it once.
+    pub(super) fn finish(&mut self, id: DatabaseId) -> Result<PageSumsBuilder, VfsError> {
+        self.chunks = None;
+        let writer = self.writer.take().expect("a restore ends once");
+        let written = writer
+            .join()
+            .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
+        let written =
+            written.and_then(|sums| sums.ok_or_else(|| io::Error::other("no data was received")));
+        let sums = written.map_err(io_error("write", &self.path))?;
+        let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id.0.0));
+        marked.map_err(io_error("mark", &self.path))?;
+        Ok(sums)
+    }
+
+    /// Installs the finished file and its checksums as the database `name`, which must not exist in
     /// `directory`. Nothing is synced here: see `Sql::file_syncer`.
-    pub(super) fn finish(
-        mut self,
+    pub(super) fn install(
+        self,
+        sums: PageSumsBuilder,
         directory: &Path,
         name: &str,
-        id: DatabaseId,
     ) -> Result<(), VfsError> {
-        self.chunks = None;
-        if let Some(writer) = self.writer.take() {
-            let written = writer
-                .join()
-                .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
-            let written = written
-                .and_then(|sums| sums.ok_or_else(|| io::Error::other("no data was received")));
-            let sums = written.map_err(io_error("write", &self.path))?;
-            let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id.0.0));
-            marked.map_err(io_error("mark", &self.path))?;
-            sums.install_unsynced(directory, name)?;
-        }
+        sums.install_unsynced(directory, name)?;
         std::fs::rename(&self.path, directory.join(name)).map_err(io_error("rename", &self.path))
     }
 }
 
 impl Drop for RestoreFile {
     fn drop(&mut self) {
-        // After `finish` the file no longer exists. If this fails, the next start removes it.
+        // After `install` the file no longer exists. If this fails, the next start removes it.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -188,10 +192,9 @@ mod tests {
     fn a_file_that_cannot_be_created_fails_only_its_restore() {
         let directory = tempfile::tempdir().unwrap();
         let missing = directory.path().join("missing");
-        let file = RestoreFile::create(&missing, RestoreId(LogIndex(7))).unwrap();
+        let mut file = RestoreFile::create(&missing, RestoreId(LogIndex(7))).unwrap();
         file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
-        let finished = file.finish(directory.path(), "app", DatabaseId(LogIndex(8)));
-        assert!(finished.is_err());
+        assert!(file.finish(DatabaseId(LogIndex(8))).is_err());
     }
 
     /// An aborted restore and a later one may have the same id, because a new leader may reuse the
@@ -202,11 +205,11 @@ mod tests {
         let restore = RestoreId(LogIndex(7));
         for round in 0..200 {
             drop(RestoreFile::create(directory.path(), restore).unwrap());
-            let file = RestoreFile::create(directory.path(), restore).unwrap();
+            let mut file = RestoreFile::create(directory.path(), restore).unwrap();
             file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
             let name = format!("{round}.db");
-            file.finish(directory.path(), &name, DatabaseId(LogIndex(1)))
-                .unwrap();
+            let sums = file.finish(DatabaseId(LogIndex(1))).unwrap();
+            file.install(sums, directory.path(), &name).unwrap();
         }
     }
 }

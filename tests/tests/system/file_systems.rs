@@ -152,6 +152,43 @@ fn a_node_starts_on_a_full_btrfs_that_has_a_copy_of_its_directory() {
 }
 
 #[test]
+fn a_node_starts_on_a_full_disk_right_after_a_restore_and_the_reuse_of_a_name() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (disk, mut nodes) = start(directory.path(), FileSystem::Btrfs);
+    let (file, address) = (
+        directory.path().join("file.db"),
+        nodes.addresses()[0].clone(),
+    );
+    let sqlite = rusqlite::Connection::open(&file).unwrap();
+    let create = "CREATE TABLE t AS SELECT randomblob(3000000) AS a";
+    sqlite.execute_batch(create).unwrap();
+    let mut restore = Command::new(PROGRAM);
+    restore.args(["restore", &address, "restored"]).arg(&file);
+    assert!(restore.output().unwrap().status.success());
+    nodes.leader().drop_database("other").unwrap();
+    write(&nodes, "other", "CREATE TABLE t (a)");
+    // A later entry records these as committed, so that the start replays them.
+    write(&nodes, "app", "DELETE FROM t");
+    nodes.kill(0);
+    std::fs::remove_file(nodes.nodes[0].data.join("shard-0/reserve-ballast")).unwrap();
+    share_blocks(&disk);
+    let filler = disk.fill(0);
+    nodes.restart(0);
+    wait_until("a node that has started", || {
+        let status = Client::connect_to(&address).and_then(|mut node| node.node_status());
+        status.map_err(|error| error.to_string())
+    });
+    drop(filler);
+    write(&nodes, "other", "INSERT INTO t VALUES (1)");
+    let mut client = nodes.leader();
+    client.open("restored").unwrap();
+    assert_eq!(
+        scene::integer(&mut client, "SELECT length(a) FROM t"),
+        3_000_000
+    );
+}
+
+#[test]
 fn large_sectors_are_written_through_the_page_cache() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (_disk, mut nodes) = start(directory.path(), FileSystem::XfsWithLargeSectors);

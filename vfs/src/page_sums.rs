@@ -429,7 +429,7 @@ impl PageSumsBuilder {
     }
 
     /// Whether the database `name` has exactly these checksums.
-    pub(crate) fn is_installed(&self, directory: &Path, name: &str) -> bool {
+    pub fn is_installed(&self, directory: &Path, name: &str) -> bool {
         fs::read(path_of(directory, name)).is_ok_and(|stored| stored == self.sums)
     }
 

@@ -34,14 +34,11 @@ fn sync_file_system(path: &Path) -> Result<bool, VfsError> {
     }
 }
 
-/// Does without an optional database if the disk has no space for its file.
-fn unless_disk_full(
-    opened: Result<Option<Input>, VfsError>,
-    is_optional: bool,
-) -> Result<Option<Input>, VfsError> {
-    match opened {
-        Err(error) if is_optional && error.is_disk_full() => Ok(None),
-        opened => opened,
+fn applied(database: DatabaseId, index: LogIndex, commit_point: CommitPoint) -> Input {
+    Input::Applied {
+        database,
+        index,
+        commit_point,
     }
 }
 
@@ -64,7 +61,10 @@ impl Sql {
                 name,
                 page_size,
                 is_optional,
-            } => return self.create_unless_needless(id, &name, page_size, is_optional),
+            } => {
+                let create = |sql: &mut Self| sql.create_database(id, &name, page_size).map(Some);
+                return self.make_file(id, &name, is_optional, create);
+            }
             DatabaseEffect::ComputeDigest {
                 database,
                 at,
@@ -81,19 +81,17 @@ impl Sql {
                 name,
                 is_optional,
             } => {
-                return unless_disk_full(self.finish_restore(restore, id, &name), is_optional);
+                let file = self.restores.remove(&restore);
+                let finish = |sql: &mut Self| sql.finish_restore(file, id, &name);
+                return self.make_file(id, &name, is_optional, finish);
             }
             DatabaseEffect::DiscardRestore { restore } => self.discard_restore(restore),
             DatabaseEffect::Judge { database, verdict } => self.judge(database, verdict),
             DatabaseEffect::Stage { change } => self.stage(change),
             DatabaseEffect::DiscardStaged { database } => self.discard_staged(database),
             DatabaseEffect::Apply { index, change } => {
-                let applied = self.apply(&change)?;
-                return Ok(applied.map(|commit_point| Input::Applied {
-                    database: change.database,
-                    index,
-                    commit_point,
-                }));
+                let commit = self.apply(&change)?;
+                return Ok(commit.map(|commit| applied(change.database, index, commit)));
             }
             DatabaseEffect::ShowCommitted { database, to } => self.show_committed(database, &to)?,
             DatabaseEffect::PruneWal {
@@ -146,11 +144,7 @@ impl Sql {
     ) -> Result<Option<Input>, VfsError> {
         let file = self.databases.get(&database);
         let commit = file.map_or(Ok(None), Database::prefer_file_to_patches)?;
-        Ok(commit.map(|commit_point| Input::Applied {
-            database,
-            index,
-            commit_point,
-        }))
+        Ok(commit.map(|commit| applied(database, index, commit)))
     }
 
     fn file_checked(&mut self, id: DatabaseId, is_right: bool) -> Result<Option<Input>, VfsError> {
@@ -196,21 +190,22 @@ impl Sql {
         }
     }
 
-    fn create_unless_needless(
+    /// Calls `make`, which makes the file of a database and opens it. A replay does without an
+    /// optional database rather than fail on a full disk, or remove a file that it will need.
+    fn make_file(
         &mut self,
         id: DatabaseId,
         name: &str,
-        page_size: PageSize,
         is_optional: bool,
+        make: impl FnOnce(&mut Self) -> Result<Option<Input>, VfsError>,
     ) -> Result<Option<Input>, VfsError> {
-        // The replay will need the file of the name's next database, and may lack space for it.
         if is_optional && database_mark::belongs_to_later(&self.directory.join(name), id.0.0) {
             return Ok(None);
         }
-        unless_disk_full(
-            self.create_database(id, name, page_size).map(Some),
-            is_optional,
-        )
+        match make(self) {
+            Err(error) if is_optional && error.is_disk_full() => Ok(None),
+            opened => opened,
+        }
     }
 
     /// Creates a database's file and opens it.
@@ -426,24 +421,26 @@ impl Sql {
     /// not exist.
     pub(crate) fn finish_restore(
         &mut self,
-        restore: RestoreId,
+        file: Option<RestoreFile>,
         id: DatabaseId,
         name: &str,
     ) -> Result<Option<Input>, VfsError> {
-        let Some(mut file) = self.restores.remove(&restore) else {
+        let Some(mut file) = file else {
             return Ok(None);
         };
-        let is_leftover = self.is_leftover(id, name);
-        let is_installed =
-            is_leftover && database_mark::is_set_to(&self.directory.join(name), id.0.0);
-        match file.finish(id) {
-            // A replay finds the file that this entry has installed before.
-            Err(error) if is_installed && error.is_disk_full() => self.vfs.close(name),
-            finished => {
-                let sums = finished?;
-                self.free_name(name, is_leftover)?;
-                file.install(sums, &self.directory, name)?;
-            }
+        let (sums, is_leftover) = (file.finish()?, self.is_leftover(id, name));
+        // A replay finds the file that this entry has installed before.
+        let is_installed = is_leftover
+            && database_mark::is_set_to(&self.directory.join(name), id.0.0)
+            && sums.is_installed(&self.directory, name);
+        if is_installed {
+            self.vfs.close(name);
+        } else {
+            self.free_name(name, is_leftover)?;
+        }
+        match file.install(sums, &self.directory, name, id) {
+            Err(error) if is_installed && error.is_disk_full() => {}
+            installed => installed?,
         }
         let database = self.vfs.open(name)?;
         Ok(Some(self.opened(id, database)))

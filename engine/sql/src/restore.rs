@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
@@ -33,10 +33,21 @@ pub(super) struct RestoreFile {
     path: PathBuf,
     /// `None` once all chunks have arrived.
     chunks: Option<SyncSender<Bytes>>,
-    writer: Option<JoinHandle<io::Result<Option<PageSumsBuilder>>>>,
-    /// The number of chunks that wait to be written.
-    queued: Arc<AtomicUsize>,
+    writer: Option<JoinHandle<Written>>,
+    progress: Arc<Progress>,
+    /// The writer's result, once it has ended.
+    result: io::Result<()>,
 }
+
+#[derive(Default)]
+struct Progress {
+    /// The number of chunks that wait to be written.
+    queued: AtomicUsize,
+    has_failed: AtomicBool,
+}
+
+/// The checksums of all chunks, if there were any, and whether the file has them all.
+type Written = (Option<PageSumsBuilder>, io::Result<()>);
 
 impl RestoreFile {
     /// Creates an empty file in `directory`, overwriting one from before a restart.
@@ -45,28 +56,20 @@ impl RestoreFile {
         // A failure counts only at the end, like that of a write: a replay may not need the file.
         let file = File::create(&path);
         let (chunks, incoming) = sync_channel(CHUNKS_QUEUED_MAX);
-        let queued = Arc::new(AtomicUsize::new(0));
+        let progress = Arc::new(Progress::default());
         let writer = std::thread::Builder::new()
             .name("ringlite-restore".into())
             .spawn({
-                let queued = Arc::clone(&queued);
-                move || {
-                    let written = file.and_then(|file| {
-                        // The log may need the space before the restore ends. The file is not
-                        // removed, because its name may belong to another restore by now.
-                        write_all(&file, &incoming, &queued).inspect_err(|_| drop(file.set_len(0)))
-                    });
-                    written.inspect_err(|error| {
-                        error!("cannot write the restored file on this node: {error}");
-                    })
-                }
+                let progress = Arc::clone(&progress);
+                move || write_all(file, &incoming, &progress)
             })
             .map_err(io_error("start a thread for", &path))?;
         Ok(Self {
             path,
             chunks: Some(chunks),
             writer: Some(writer),
-            queued,
+            progress,
+            result: Ok(()),
         })
     }
 
@@ -74,49 +77,44 @@ impl RestoreFile {
     pub(super) fn write(&self, bytes: Bytes) {
         // A failure is reported at the end, because the restore may still be aborted.
         if let Some(chunks) = &self.chunks {
-            self.queued.fetch_add(1, Ordering::Relaxed);
+            self.progress.queued.fetch_add(1, Ordering::Relaxed);
             let _ = chunks.send(bytes);
         }
     }
 
     /// Whether chunks are waiting to be written. False if the writer has failed.
     pub(super) fn has_queued(&self) -> bool {
-        let is_writing = self
-            .writer
-            .as_ref()
-            .is_some_and(|writer| !writer.is_finished());
-        is_writing && self.queued.load(Ordering::Relaxed) > 0
+        self.progress.queued.load(Ordering::Acquire) > 0 && !self.has_failed()
     }
 
-    /// Whether a write or a sync has failed. [`Self::finish`] then fails.
+    /// Whether a write or a sync has failed. [`Self::install`] then fails.
     pub(super) fn has_failed(&self) -> bool {
-        let mut writer = self.writer.iter();
-        self.chunks.is_some() && writer.any(JoinHandle::is_finished)
+        let has_panicked = self.writer.as_ref().is_some_and(JoinHandle::is_finished);
+        has_panicked || self.progress.has_failed.load(Ordering::Relaxed)
     }
 
-    /// Waits until all chunks are written, marks the file, and returns its checksums. Call it once.
-    pub(super) fn finish(&mut self, id: DatabaseId) -> Result<PageSumsBuilder, VfsError> {
+    /// Ends the file, and returns the checksums that it should have, even if a write has failed.
+    pub(super) fn finish(&mut self) -> Result<PageSumsBuilder, VfsError> {
         self.chunks = None;
         let writer = self.writer.take().expect("a restore ends once");
-        let written = writer
-            .join()
-            .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
-        let written =
-            written.and_then(|sums| sums.ok_or_else(|| io::Error::other("no data was received")));
-        let sums = written.map_err(io_error("write", &self.path))?;
-        let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id.0.0));
-        marked.map_err(io_error("mark", &self.path))?;
-        Ok(sums)
+        let failed = |what| io_error("write", &self.path)(io::Error::other(what));
+        let (sums, result) = writer.join().map_err(|_| failed("its thread panicked"))?;
+        self.result = result;
+        sums.ok_or_else(|| failed("no data was received"))
     }
 
-    /// Installs the finished file and its checksums as the database `name`, which must not exist in
-    /// `directory`. Nothing is synced here: see `Sql::file_syncer`.
+    /// Installs the finished file and its checksums as the database `name`, in place of any files
+    /// of that name. Nothing is synced here: see `Sql::file_syncer`.
     pub(super) fn install(
-        self,
+        mut self,
         sums: PageSumsBuilder,
         directory: &Path,
         name: &str,
+        id: DatabaseId,
     ) -> Result<(), VfsError> {
+        std::mem::replace(&mut self.result, Ok(())).map_err(io_error("write", &self.path))?;
+        let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id.0.0));
+        marked.map_err(io_error("mark", &self.path))?;
         sums.install_unsynced(directory, name)?;
         std::fs::rename(&self.path, directory.join(name)).map_err(io_error("rename", &self.path))
     }
@@ -129,12 +127,8 @@ impl Drop for RestoreFile {
     }
 }
 
-/// Returns no checksums if the restore was aborted before its first chunk.
-fn write_all(
-    mut file: &File,
-    chunks: &Receiver<Bytes>,
-    queued: &AtomicUsize,
-) -> io::Result<Option<PageSumsBuilder>> {
+/// After a failure it only computes the checksums.
+fn write_all(mut file: io::Result<File>, chunks: &Receiver<Bytes>, progress: &Progress) -> Written {
     let mut unsynced_bytes = 0;
     let mut missing_bytes = 0;
     let mut sums = None;
@@ -145,16 +139,32 @@ fn write_all(
             PageSumsBuilder::new(file_header::page_size(&bytes).unwrap_or_default())
         });
         sums.update(&bytes);
-        file.write_all(&bytes)?;
         unsynced_bytes += bytes.len();
         missing_bytes = missing_bytes.saturating_sub(bytes.len() as u64);
-        if unsynced_bytes > UNSYNCED_BYTES_MAX || missing_bytes == 0 {
-            file.sync_data()?;
+        let syncs = unsynced_bytes > UNSYNCED_BYTES_MAX || missing_bytes == 0;
+        if syncs {
             unsynced_bytes = 0;
         }
-        queued.fetch_sub(1, Ordering::Relaxed);
+        file = file.and_then(|file| append(file, &bytes, syncs));
+        if let Err(error) = &file
+            && !progress.has_failed.swap(true, Ordering::Relaxed)
+        {
+            error!("cannot write the restored file on this node: {error}");
+        }
+        progress.queued.fetch_sub(1, Ordering::Release);
     }
-    Ok(sums)
+    (sums, file.map(drop))
+}
+
+fn append(mut file: File, bytes: &[u8], syncs: bool) -> io::Result<File> {
+    let mut written = file.write_all(bytes);
+    if syncs {
+        written = written.and_then(|()| file.sync_data());
+    }
+    // The log may need the space before the restore ends. The file is not removed, because its name
+    // may belong to another restore by now.
+    written.inspect_err(|_| drop(file.set_len(0)))?;
+    Ok(file)
 }
 
 /// Removes the files of restores that a restart has interrupted.
@@ -194,7 +204,8 @@ mod tests {
         let missing = directory.path().join("missing");
         let mut file = RestoreFile::create(&missing, RestoreId(LogIndex(7))).unwrap();
         file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
-        assert!(file.finish(DatabaseId(LogIndex(8))).is_err());
+        let (sums, id) = (file.finish().unwrap(), DatabaseId(LogIndex(8)));
+        assert!(file.install(sums, directory.path(), "app", id).is_err());
     }
 
     /// An aborted restore and a later one may have the same id, because a new leader may reuse the
@@ -208,8 +219,8 @@ mod tests {
             let mut file = RestoreFile::create(directory.path(), restore).unwrap();
             file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
             let name = format!("{round}.db");
-            let sums = file.finish(DatabaseId(LogIndex(1))).unwrap();
-            file.install(sums, directory.path(), &name).unwrap();
+            let (sums, id) = (file.finish().unwrap(), DatabaseId(LogIndex(1)));
+            file.install(sums, directory.path(), &name, id).unwrap();
         }
     }
 }

@@ -67,9 +67,8 @@ fn a_file_is_not_opened_for_an_earlier_database_of_the_same_name() {
     sql.begin_restore(restore).unwrap();
     let page = ringlite_vfs::first_page(PageSize::DEFAULT);
     sql.write_restore(restore, page.into());
-    sql.finish_restore(restore, id(11), "other")
-        .unwrap()
-        .unwrap();
+    let file = sql.restores.remove(&restore);
+    sql.finish_restore(file, id(11), "other").unwrap().unwrap();
 
     // The node crashes here, before its manifest records any of this.
     let path = directory.path().to_owned();

@@ -13,6 +13,7 @@ use ringlite_sql::settings::Settings;
 use sqlx_core::Error;
 
 use super::waiting::{PAUSE, Waiting, aborted};
+use crate::error::RingliteError;
 use crate::session::Session;
 
 const VIEW: &str = "_sqlx_migration_lock";
@@ -20,6 +21,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The lock is taken over once it has not been renewed for this long. Only the pauses between
 /// successful attempts count, and not the time in which the owner could not have renewed it.
 const EXPIRY: Duration = Duration::from_secs(10);
+/// A lock that a leader change left behind would pass its PRAGMAs on to a much later run.
+const RELEASE_ATTEMPTS: usize = 3;
 
 /// What the steps of a run leave to later ones. The view has it too, for a run that takes over.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -158,18 +161,25 @@ impl Lock {
         if self.renewed.take().is_none() {
             return;
         }
-        let release = async {
-            self.session.execute("BEGIN IMMEDIATE").await?;
-            if self.is_owner().await? {
-                self.session
-                    .execute(&format!("DROP VIEW main.{VIEW}"))
-                    .await?;
-            }
-            self.session.execute("COMMIT").await
-        };
-        if release.await.is_err() {
+        for _ in 0..RELEASE_ATTEMPTS {
+            let Err(error) = self.try_release().await else {
+                return;
+            };
             self.session.abort().await;
+            if !RingliteError::of(&error).is_some_and(RingliteError::is_retryable) {
+                return;
+            }
         }
+    }
+
+    async fn try_release(&self) -> Result<(), Error> {
+        self.session.execute("BEGIN IMMEDIATE").await?;
+        if self.is_owner().await? {
+            self.session
+                .execute(&format!("DROP VIEW main.{VIEW}"))
+                .await?;
+        }
+        self.session.execute("COMMIT").await
     }
 
     async fn is_owner(&self) -> Result<bool, Error> {

@@ -66,11 +66,14 @@ fn position_of(name: &str) -> Option<usize> {
 }
 
 impl Step {
-    /// Whether it is `PRAGMA query_only` with a value.
+    /// Whether it is `PRAGMA query_only` with a value. SQLite applies that even after `EXPLAIN`.
     pub(crate) fn sets_query_only(&self) -> bool {
         let has =
             |words: &[&str]| tokens(&self.sql).any(|token| is_one_of(&unquoted(token), words));
-        is_one_of(first_keyword(&self.sql), &["PRAGMA"]) && has(&["query_only"]) && has(&["=", "("])
+        is_one_of(first_keyword(&self.sql), &["PRAGMA", "EXPLAIN"])
+            && has(&["PRAGMA"])
+            && has(&["query_only"])
+            && has(&["=", "("])
     }
 
     pub(crate) fn parameter_count(&self) -> usize {

@@ -62,7 +62,11 @@ fn no_pragma_makes_a_read_only_connection_writable() {
     block_on(async {
         let options = RingliteConnectOptions::new().read_only(true);
         let mut connection = options.connect().await.unwrap();
-        for pragma in ["PRAGMA query_only = OFF", "pragma main.\"query_only\"(0)"] {
+        for pragma in [
+            "PRAGMA query_only = OFF",
+            "EXPLAIN PRAGMA query_only = OFF",
+            "pragma main.\"query_only\"(0)",
+        ] {
             connection.execute(pragma).await.unwrap();
             let error = connection.execute("CREATE TABLE t (n)").await.unwrap_err();
             assert!(error.to_string().contains("readonly"), "{error}");

@@ -543,7 +543,7 @@ pub enum DatabaseEffect {
         /// The size of its pages.
         page_size: PageSize,
         /// Whether the log that is being replayed drops or replaces it later. That may have freed
-        /// space, so a full disk is then no error, and needs no response.
+        /// its space or its name. If either is taken, the file is not made, and nothing responds.
         is_optional: bool,
     },
     /// Compute the content digest of a database, and respond with [`Input::DigestComputed`].

@@ -34,12 +34,6 @@ fn sync_file_system(path: &Path) -> Result<bool, VfsError> {
     }
 }
 
-fn has_little_space(directory: &Path) -> bool {
-    const FREE_BYTES_MIN: u64 = 32 << 20;
-    let disk = rustix::fs::statvfs(directory);
-    disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
-}
-
 fn applied(database: DatabaseId, index: LogIndex, commit_point: CommitPoint) -> Input {
     Input::Applied {
         database,
@@ -205,10 +199,7 @@ impl Sql {
         is_optional: bool,
         make: impl FnOnce(&mut Self) -> Result<Option<Input>, VfsError>,
     ) -> Result<Option<Input>, VfsError> {
-        if is_optional
-            && has_little_space(&self.directory)
-            && database_mark::belongs_to_later(&self.directory.join(name), id.0.0)
-        {
+        if is_optional && database_mark::belongs_to_later(&self.directory.join(name), id.0.0) {
             return Ok(None);
         }
         match make(self) {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ringlite::internals::sql::Sql;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input, Obstacle};
+use ringlite_runtime::database_mark;
 use ringlite_vfs::{Backfill, CommitPoint, Reach, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};
@@ -222,8 +223,18 @@ impl Databases {
                 tally.count(Kind::PageUnverified);
                 None
             }
-            DatabaseEffect::Create { id, name, .. }
-            | DatabaseEffect::FinishRestore { id, name, .. } => Some((*id, name.clone())),
+            DatabaseEffect::Create {
+                id,
+                name,
+                is_optional,
+                ..
+            }
+            | DatabaseEffect::FinishRestore {
+                id,
+                name,
+                is_optional,
+                ..
+            } => Some((*id, name.clone(), *is_optional)),
             DatabaseEffect::Open { id, name, .. } => {
                 self.names.insert(*id, name.clone());
                 None
@@ -241,9 +252,15 @@ impl Databases {
             }
             _ => None,
         };
-        if made.is_some() && disk.health.is_full {
+        if let Some((.., is_optional)) = made
+            && disk.health.is_full
+        {
             tally.count(Kind::DiskFull);
-            return Err(Trouble::Full);
+            return if is_optional {
+                Ok(None)
+            } else {
+                Err(Trouble::Full)
+            };
         }
         let answer = self.sql.perform(effect).expect("files in order");
         if let Some(Input::WalPruned { database, .. }) = &answer {
@@ -251,8 +268,13 @@ impl Databases {
             let pruned = wal.prune(&[]).expect("no commits");
             tally.add(Kind::WalPruned, u64::from(pruned.dropped > 0));
         }
-        if let Some((id, name)) = made {
-            assert!(answer.is_some(), "{name} was not made");
+        if let Some((id, name, is_optional)) = made {
+            if answer.is_none() {
+                let path = self.sql.directory().join(&name);
+                let is_taken = database_mark::belongs_to_later(&path, id.0.0);
+                assert!(is_optional && is_taken, "{name} was not made");
+                return Ok(None);
+            }
             disk.files.note_safe(&name);
             self.names.insert(id, name);
         }

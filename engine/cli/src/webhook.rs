@@ -27,7 +27,7 @@ use self::health::{Activity, Health};
 use self::mirror::Mirror;
 use self::outbox::Outbox;
 use self::receiver::Receiver;
-use self::report::{Incarnation, Report};
+use self::report::{CapturePeriod, Report};
 use self::term::Term;
 use super::shell::DEFAULT_DATABASE;
 
@@ -173,7 +173,7 @@ impl Webhook {
             database: &self.database,
             receiver: &self.receiver,
             health: &self.health,
-            incarnation: Incarnation::of(&progress),
+            period: CapturePeriod::of(&progress),
             is_leader,
         };
         let node = router.node();

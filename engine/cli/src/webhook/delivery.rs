@@ -55,7 +55,7 @@ impl Delivery<'_> {
         let term = self.term;
         let state = self.mirror.state()?;
         let state = match state.filter(|state| state.database == term.database) {
-            Some(state) if state.incarnation == term.incarnation => state,
+            Some(state) if state.period == term.period => state,
             other => return self.resynchronise(other.as_ref(), progress),
         };
         let stored = progress
@@ -109,8 +109,7 @@ impl Delivery<'_> {
         while !self.can_close_gap(&state) {
             term.check_leadership()?;
             term.health.succeed(Activity::Reading);
-            term.health
-                .set_delivered(term.incarnation, state.cursor.batch);
+            term.health.set_delivered(term.period, state.cursor.batch);
             if Instant::now() >= store_at {
                 term.store(Some(state.cursor))?;
                 store_at = Instant::now() + STORE_INTERVAL;

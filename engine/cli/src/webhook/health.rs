@@ -10,7 +10,7 @@ use ringlite_protocol::status::WebhookStatus;
 use ringlite_runtime::lock;
 use ringlite_session::StreamProgress;
 
-use super::report::{Incarnation, Loss, Losses};
+use super::report::{CapturePeriod, Loss, Losses};
 
 /// How long an error or a lag lasts before it causes a warning.
 const ERROR_WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ struct Facts {
     /// When this node learned of the last loss.
     lost_at: Option<Instant>,
     /// The last batch that this node has delivered, which may not be stored yet.
-    delivered: Option<(Incarnation, u64)>,
+    delivered: Option<(CapturePeriod, u64)>,
     /// Undelivered batches, and when this node first saw each of them.
     sightings: VecDeque<(u64, Instant)>,
 }
@@ -65,8 +65,8 @@ impl Health {
         }
     }
 
-    pub(super) fn set_delivered(&self, incarnation: Incarnation, batch: u64) {
-        self.facts().delivered = Some((incarnation, batch));
+    pub(super) fn set_delivered(&self, period: CapturePeriod, batch: u64) {
+        self.facts().delivered = Some((period, batch));
     }
 
     pub(super) fn losses(&self) -> Losses {
@@ -78,10 +78,10 @@ impl Health {
     }
 
     /// Counts each batch once, and a gap of unknown size as one.
-    pub(super) fn lose_gap(&self, loss: Loss, incarnation: Incarnation, gap: Range<u64>) {
+    pub(super) fn lose_gap(&self, loss: Loss, period: CapturePeriod, gap: Range<u64>) {
         let mut facts = self.facts();
-        let count = match facts.losses.counted.replace((incarnation, gap.end)) {
-            Some((known, end)) if known == incarnation && end >= gap.start => {
+        let count = match facts.losses.counted.replace((period, gap.end)) {
+            Some((known, end)) if known == period && end >= gap.start => {
                 gap.end.saturating_sub(end)
             }
             _ => gap.end.saturating_sub(gap.start).max(1),
@@ -159,7 +159,7 @@ impl Facts {
         let stored = progress.delivered.map_or(progress.expired, |it| it.batch);
         let own = self
             .delivered
-            .filter(|it| it.0 == Incarnation::of(progress));
+            .filter(|(period, _)| *period == CapturePeriod::of(progress));
         own.map_or(stored, |(_, batch)| batch.max(stored))
     }
 
@@ -206,17 +206,17 @@ mod tests {
         assert_eq!(assess(5, 0), (5, 0.0, 0));
         assert_eq!(assess(8, 20), (8, 20.0, 0));
         assert_eq!(assess(8, 31), (8, 31.0, 1));
-        health.set_delivered(Incarnation::of(&progress(0, 0)), 5);
+        health.set_delivered(CapturePeriod::of(&progress(0, 0)), 5);
         assert_eq!(assess(8, 32), (3, 12.0, 0));
-        health.set_delivered(Incarnation::of(&progress(0, 0)), 8);
+        health.set_delivered(CapturePeriod::of(&progress(0, 0)), 8);
         assert_eq!(assess(8, 99), (0, 0.0, 0));
     }
 
     #[test]
     fn a_loss_is_counted_once_and_warns_for_an_hour() {
-        let (health, incarnation) = (Health::default(), Incarnation::of(&progress(0, 0)));
+        let (health, period) = (Health::default(), CapturePeriod::of(&progress(0, 0)));
         for gap in [2..7, 2..7, 2..9, 20..21] {
-            health.lose_gap(Loss::Expired, incarnation, gap);
+            health.lose_gap(Loss::Expired, period, gap);
         }
         let (stored, follower) = (health.losses(), Health::default());
         let assess = |health: &Health, minutes: u64| {

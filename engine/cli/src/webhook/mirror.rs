@@ -24,7 +24,7 @@ use serde_json::json;
 pub(super) use self::comparison::Comparison;
 use super::event::{Event, Layout, Row, put_json};
 use super::failure::Result;
-use super::report::Incarnation;
+use super::report::CapturePeriod;
 
 /// `name` and `layout` refer to `texts`. `key`, `row_id` and `json` are those of a [`Row`].
 const ROW_COLUMNS: &str = "(name, key, layout, row_id, json, UNIQUE (name, key))";
@@ -39,7 +39,8 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(Event<'_>) -> Result<()>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) database: String,
-    pub(super) incarnation: Incarnation,
+    #[serde(rename = "incarnation")]
+    pub(super) period: CapturePeriod,
     #[serde(serialize_with = "cursor_text", deserialize_with = "parse_cursor")]
     pub(super) cursor: ChangeCursor,
     /// Set while some tables may be incomplete.

@@ -1,11 +1,12 @@
-//! What the webhook stores in the database besides its position, so that every node knows it.
+//! The webhook's report, which is stored in the database with its position, so every node has it.
 
 use ringlite_session::StreamProgress;
 use serde::{Deserialize, Serialize};
 
-/// One database between two restores, and one period in which capture is on.
+/// Identifies a period of uninterrupted change capture in one database. It ends when the database
+/// is restored, or capture is turned off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Incarnation {
+pub(super) struct CapturePeriod {
     pub(super) database: [u64; 2],
     pub(super) nonce: u32,
 }
@@ -13,8 +14,9 @@ pub(super) struct Incarnation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Report {
-    /// The one in which the position was stored.
-    pub(super) incarnation: Option<Incarnation>,
+    /// The period in which the delivered position was stored.
+    #[serde(rename = "incarnation")]
+    pub(super) period: Option<CapturePeriod>,
     pub(super) losses: Losses,
 }
 
@@ -22,12 +24,12 @@ pub(super) struct Report {
 #[serde(default)]
 pub(super) struct Losses {
     pub(super) count: u64,
-    /// The cause of the last one.
+    /// The cause of the last loss.
     pub(super) cause: Option<String>,
-    /// Whether it still causes a warning.
+    /// Whether the last loss still causes a warning.
     pub(super) is_recent: bool,
     /// The batch at which the last gap ended, so that a second attempt does not count it again.
-    pub(super) counted: Option<(Incarnation, u64)>,
+    pub(super) counted: Option<(CapturePeriod, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,7 +46,7 @@ pub(super) enum Loss {
     NotMirrored,
 }
 
-impl Incarnation {
+impl CapturePeriod {
     pub(super) fn of(progress: &StreamProgress) -> Self {
         Self {
             database: progress.database,
@@ -60,8 +62,8 @@ impl Report {
     }
 }
 
-/// Whether the stored position belongs to the database as it is, and not to a restored file.
-/// `None` if no report says so.
+/// Whether the stored position belongs to the current period, and not to a restored file.
+/// `None` if the report names no period.
 pub(super) fn is_position_current(progress: &StreamProgress) -> Option<bool> {
-    (Report::of(progress).incarnation).map(|stored| stored == Incarnation::of(progress))
+    (Report::of(progress).period).map(|stored| stored == CapturePeriod::of(progress))
 }

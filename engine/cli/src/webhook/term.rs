@@ -20,7 +20,7 @@ use super::failure::{Failure, Result};
 use super::health::{Activity, Health};
 use super::outbox::Link;
 use super::receiver::{Receiver, Rejection};
-use super::report::{Incarnation, Loss, Report};
+use super::report::{CapturePeriod, Loss, Report};
 
 /// As in rqlite.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) struct Term<'a> {
     pub(super) database: &'a str,
     pub(super) receiver: &'a Receiver,
     pub(super) health: &'a Health,
-    pub(super) incarnation: Incarnation,
+    pub(super) period: CapturePeriod,
     pub(super) is_leader: bool,
 }
 
@@ -43,7 +43,7 @@ impl Term<'_> {
     /// Fails if the database has been replaced.
     pub(super) fn progress(&self) -> Result<StreamProgress> {
         let progress = WatchedDatabase::new(self.shard, self.database).progress()?;
-        match Incarnation::of(&progress) == self.incarnation {
+        match CapturePeriod::of(&progress) == self.period {
             true => Ok(progress),
             false => Err(Failure::Interrupted),
         }
@@ -62,12 +62,12 @@ impl Term<'_> {
         let progress = self.progress()?;
         let stored = Report::of(&progress);
         let report = Report {
-            incarnation: position.map(|_| self.incarnation).or(stored.incarnation),
+            period: position.map(|_| self.period).or(stored.period),
             losses: self.health.losses(),
         };
         // The position comes first, since the report declares it valid.
         let position = position
-            .filter(|_| report.incarnation != stored.incarnation)
+            .filter(|_| report.period != stored.period)
             .or(position.filter(|it| Some(*it) != progress.delivered));
         let mut values = (position.map(|it| it.to_string()).into_iter())
             .chain((report != stored).then(|| json!(report).to_string()));

@@ -19,7 +19,7 @@ use super::{Batches, Delivery, cursor_of, identity_of};
 const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Delivery<'_> {
-    /// `old` is the mirror's state, which is of another incarnation or has expired. Returns whether
+    /// `old` is the mirror's state, which is of another period or has expired. Returns whether
     /// there is a new one.
     pub(super) fn resynchronise(
         &mut self,
@@ -27,7 +27,7 @@ impl Delivery<'_> {
         progress: &StreamProgress,
     ) -> Result<bool> {
         let term = self.term;
-        let same = old.filter(|old| old.incarnation == term.incarnation);
+        let same = old.filter(|old| old.period == term.period);
         let is_current = is_position_current(progress).unwrap_or(old.is_none() || same.is_some());
         let is_ahead = |it: ChangeCursor| same.is_none_or(|old| old.cursor.batch < it.batch);
         let is_handled = is_current && progress.delivered.is_some_and(is_ahead);
@@ -44,7 +44,7 @@ impl Delivery<'_> {
         };
         let mut state = State {
             database: term.database.into(),
-            incarnation: term.incarnation,
+            period: term.period,
             cursor: batches.reader.cursor().ok_or(Failure::Interrupted)?,
             gap: None,
         };
@@ -53,7 +53,7 @@ impl Delivery<'_> {
             let loss = match old {
                 None if progress.delivered.is_none() => None,
                 None if !is_current => Some(Loss::Restored),
-                Some(old) if !is_current && old.incarnation.database != progress.database => {
+                Some(old) if !is_current && old.period.database != progress.database => {
                     (!self.history.has_delivered).then_some(Loss::Restored)
                 }
                 Some(_) if !is_current => Some(Loss::CaptureOff),
@@ -70,7 +70,7 @@ impl Delivery<'_> {
                     .max()
                     .filter(|_| loss == Loss::Expired);
                 let lost = start.map_or(0..0, |start| start..state.cursor.batch);
-                term.health.lose_gap(loss, term.incarnation, lost);
+                term.health.lose_gap(loss, term.period, lost);
                 term.store(None)?;
             }
             gap.is_shared = old.is_some();

@@ -11,12 +11,12 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 use ringlite_log::CLOCK_SET_SECONDS_MIN;
-use ringlite_runtime::tls::{TlsError, read_pem, utc};
+use ringlite_runtime::tls::{read_pem, utc};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::tell;
+use super::{FatalError, tell};
 
 const AUTHORITY: &str = "ca";
 const AUTHORITY_NAME: &str = "Ringlite authority";
@@ -46,40 +46,14 @@ pub(crate) struct CertificatesArgs {
     days: u32,
 }
 
-/// Why there are no certificates, or not all of them.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CertificatesError {
-    #[error("specify the subject: --host HOST for a node, --client NAME for a client")]
-    ForNobody,
-    #[error("cannot write {}: {source}", path.display())]
-    Write { path: PathBuf, source: io::Error },
-    #[error(
-        "{} already exists: to renew it, create the new one in another directory that has a copy \
-         of ca.pem and ca.key, and copy it over this one", .0.display()
-    )]
-    Exists(PathBuf),
-    #[error(transparent)]
-    File(#[from] TlsError),
-    #[error("{} is not a valid CA key: {reason}", path.display())]
-    Authority { path: PathBuf, reason: String },
-    #[error(
-        "{} is not the CA that this command created with the ca.key next to it: sign certificates \
-         with the tool that created that CA, or use an empty directory", .0.display()
-    )]
-    ForeignAuthority(PathBuf),
-    #[error("cannot create a certificate for {name:?}: {reason}")]
-    Name { name: String, reason: String },
-}
-
-pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CertificatesError> {
+pub(crate) fn run(args: &CertificatesArgs) -> Result<(), FatalError> {
     if args.host.is_empty() && args.client.is_empty() {
-        return Err(CertificatesError::ForNobody);
+        return Err(
+            "specify the subject: --host HOST for a node, --client NAME for a client".into(),
+        );
     }
     let directory = &args.directory;
-    std::fs::create_dir_all(directory).map_err(|source| CertificatesError::Write {
-        path: directory.clone(),
-        source,
-    })?;
+    std::fs::create_dir_all(directory).map_err(|error| cannot_write(directory, &error))?;
     let authority = authority(directory)?;
     for hosts in &args.host {
         let hosts: Vec<_> = hosts
@@ -117,7 +91,7 @@ pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CertificatesError> {
     Ok(())
 }
 
-/// What every authority made here is called; its key tells it from others.
+/// The parameters of a CA. All have the same name, and differ only in their keys.
 fn authority_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -128,27 +102,30 @@ fn authority_params() -> CertificateParams {
     params
 }
 
-/// The authority of this directory, which is made if there is none.
-fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CertificatesError> {
+/// Loads the directory's CA, or creates one.
+fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, FatalError> {
     let path = directory.join(format!("{AUTHORITY}.key"));
     let certificate = directory.join(format!("{AUTHORITY}.pem"));
-    let refused = |reason: String| CertificatesError::Authority {
-        path: path.clone(),
-        reason,
-    };
+    let invalid =
+        |error: rcgen::Error| format!("{} is not a valid CA key: {error}", path.display());
     let key = match read_pem(&path) {
-        Ok(text) => KeyPair::from_pem(&text).map_err(|error| refused(error.to_string()))?,
+        Ok(text) => KeyPair::from_pem(&text).map_err(invalid)?,
         Err(_) if !path.exists() && !certificate.exists() => {
-            let key = KeyPair::generate().map_err(|error| refused(error.to_string()))?;
+            let key = KeyPair::generate().map_err(invalid)?;
             let certificate = authority_params().self_signed(&key);
-            let certificate = certificate.map_err(|error| refused(error.to_string()))?;
+            let certificate = certificate.map_err(invalid)?;
             write_pair(directory, AUTHORITY, &certificate.pem(), &key)?;
             key
         }
         Err(error) => return Err(error.into()),
     };
     if certificate.exists() && !is_own_authority(&read_pem(&certificate)?, &key) {
-        return Err(CertificatesError::ForeignAuthority(certificate));
+        return Err(format!(
+            "{} is not the CA that this command created with the ca.key next to it: sign \
+             certificates with the tool that created that CA, or use an empty directory",
+            certificate.display()
+        )
+        .into());
     }
     Ok(Issuer::new(authority_params(), key))
 }
@@ -173,25 +150,20 @@ fn sign(
     hosts: Vec<String>,
     uses: &[ExtendedKeyUsagePurpose],
     days: u32,
-) -> Result<(), CertificatesError> {
-    let refused = |error: rcgen::Error| CertificatesError::Name {
-        name: name.to_owned(),
-        reason: error.to_string(),
-    };
+) -> Result<(), FatalError> {
+    let message = |reason: &str| format!("cannot create a certificate for {name:?}: {reason}");
+    let failed = |error: rcgen::Error| message(&error.to_string());
     if name.is_empty() || file.contains('/') {
-        return Err(CertificatesError::Name {
-            name: name.to_owned(),
-            reason: "it is not a valid name".to_owned(),
-        });
+        return Err(message("it is not a valid name").into());
     }
-    let mut params = CertificateParams::new(hosts).map_err(refused)?;
+    let mut params = CertificateParams::new(hosts).map_err(failed)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages = uses.to_vec();
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     set_days(&mut params, days);
-    let key = KeyPair::generate().map_err(refused)?;
-    let certificate = params.signed_by(&key, authority).map_err(refused)?;
+    let key = KeyPair::generate().map_err(failed)?;
+    let certificate = params.signed_by(&key, authority).map_err(failed)?;
     write_pair(directory, file, &certificate.pem(), &key)?;
     let path = |name: &str| directory.join(name).display().to_string();
     tell(format_args!(
@@ -215,13 +187,14 @@ fn validity(days: u32) -> [Duration; 2] {
 }
 
 fn set_days(params: &mut CertificateParams, days: u32) {
-    [params.not_before, params.not_after] = validity(days).map(|at| date_time_ymd(1970, 1, 1) + at);
+    [params.not_before, params.not_after] =
+        validity(days).map(|time| date_time_ymd(1970, 1, 1) + time);
 }
 
 /// Shows the dates, in which a wrong clock is easy to see.
 fn report_validity(days: u32) {
     let now = SystemTime::now();
-    let [from, until] = validity(days).map(|at| utc(UNIX_EPOCH + at));
+    let [from, until] = validity(days).map(|time| utc(UNIX_EPOCH + time));
     if now < UNIX_EPOCH + Duration::from_secs(CLOCK_SET_SECONDS_MIN) {
         warn!(
             "this machine's clock is not set ({}), so the certificates expire at {until}, which \
@@ -233,13 +206,13 @@ fn report_validity(days: u32) {
     }
 }
 
-/// Writes a certificate, and its key for this user alone. Neither takes the place of another one.
+/// Writes a certificate, and its key, which only this user can read. Neither overwrites a file.
 fn write_pair(
     directory: &Path,
     name: &str,
     certificate: &str,
     key: &KeyPair,
-) -> Result<(), CertificatesError> {
+) -> Result<(), FatalError> {
     for (ending, text, mode) in [
         ("key", key.serialize_pem(), 0o600),
         ("pem", certificate.to_owned(), 0o644),
@@ -251,10 +224,18 @@ fn write_pair(
             .mode(mode)
             .open(&path);
         let written = file.and_then(|mut file: File| file.write_all(text.as_bytes()));
-        written.map_err(|source| match source.kind() {
-            io::ErrorKind::AlreadyExists => CertificatesError::Exists(path),
-            _ => CertificatesError::Write { path, source },
+        written.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => format!(
+                "{} already exists: to renew it, create the new one in another directory that has \
+                 a copy of ca.pem and ca.key, and copy it over this one",
+                path.display()
+            ),
+            _ => cannot_write(&path, &error),
         })?;
     }
     Ok(())
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> String {
+    format!("cannot write {}: {error}", path.display())
 }

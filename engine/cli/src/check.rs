@@ -10,7 +10,8 @@ use ringlite_runtime::{direct_io, executor};
 use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 
-use super::output::{Format, print_json, print_table};
+use super::FatalError;
+use super::output::{Format, print_json, print_table, write_failure};
 
 /// What a node writes for a short transaction.
 const WRITE_BYTES: usize = 8 << 10;
@@ -39,18 +40,7 @@ pub(crate) struct CheckArgs {
     directory: PathBuf,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CheckError {
-    #[error("a node cannot store its data in {}: {source}", directory.display())]
-    Disk {
-        directory: PathBuf,
-        source: io::Error,
-    },
-    #[error("cannot write the output: {0}")]
-    Output(#[from] io::Error),
-}
-
-/// What was found, and what would be better.
+/// The result of one test, with advice if it could be better.
 #[derive(Debug, Serialize)]
 struct Finding {
     of: &'static str,
@@ -68,12 +58,17 @@ impl Finding {
     }
 }
 
-/// Looks at the machine, and prints what it has found.
-pub(crate) fn run(args: &CheckArgs) -> Result<(), CheckError> {
-    let disk = disk(&args.directory).map_err(|source| CheckError::Disk {
-        directory: args.directory.clone(),
-        source,
+/// Tests the machine, and prints the findings.
+pub(crate) fn run(args: &CheckArgs) -> Result<(), FatalError> {
+    let disk = disk(&args.directory).map_err(|error| {
+        let directory = args.directory.display();
+        format!("a node cannot store its data in {directory}: {error}")
     })?;
+    report(disk).map_err(|error| write_failure(&error).into())
+}
+
+/// Runs the remaining tests, and prints all findings.
+fn report(disk: Finding) -> io::Result<()> {
     let findings = [
         io_uring(),
         disk,
@@ -91,9 +86,9 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), CheckError> {
             print_json(out, &findings)?;
         }
         _ => {
-            let rows = findings.map(|at| {
-                let advice = at.advice.unwrap_or_else(|| "✓".into());
-                vec![at.of.to_owned(), at.found, advice]
+            let rows = findings.map(|finding| {
+                let advice = finding.advice.unwrap_or_else(|| "✓".into());
+                vec![finding.of.to_owned(), finding.found, advice]
             });
             print_table(out, &["", "found", "what to do"], rows)?;
         }

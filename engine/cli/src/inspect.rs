@@ -3,10 +3,10 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use ringlite_log::StorageError;
 use ringlite_log::inspect::{Found, Inspection, inspect};
 
-use super::output::{Format, print_json, print_object_table, print_table};
+use super::FatalError;
+use super::output::{Format, print_json, print_object_table, print_table, write_failure};
 
 /// Show a data directory's identity, log and databases, and any corruption
 ///
@@ -28,22 +28,11 @@ pub(crate) struct InspectArgs {
     json: bool,
 }
 
-/// Why a directory cannot be shown.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum InspectError {
-    /// It cannot be read.
-    #[error("{0}")]
-    Storage(#[from] StorageError),
-    /// The answer cannot be printed.
-    #[error("cannot write the output: {0}")]
-    Output(#[from] io::Error),
-}
-
-/// Looks at the directory and prints what is there.
+/// Prints the contents of the directory.
 ///
 /// # Errors
-/// If there is no such directory, and those of the output. The caller prints it.
-pub(crate) fn run(args: &InspectArgs) -> Result<(), InspectError> {
+/// The directory does not exist, or the output cannot be written.
+pub(crate) fn run(args: &InspectArgs) -> Result<(), FatalError> {
     let first = inspect(&args.directory, args.shard.unwrap_or(0), args.records)?;
     let shards = match args.shard {
         Some(_) => 1,
@@ -68,8 +57,10 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), InspectError> {
         }
     };
     match printed {
-        // That nobody reads the answer any more is no error.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        // A closed pipe is not an error.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(write_failure(&error).into())
+        }
         _ => Ok(()),
     }
 }

@@ -58,6 +58,10 @@ const LOCAL_ADDRESS: &str = "127.0.0.1:9001";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| ringlite_node::version::build().to_string());
 
+/// An error that ends the command, and is only printed. An error that a caller has to distinguish
+/// from others is an enum instead.
+type FatalError = Box<dyn std::error::Error>;
+
 /// SQLite replicated with Raft
 #[derive(Debug, Parser)]
 #[command(name = "ringlite", version = VERSION.as_str())]
@@ -136,7 +140,7 @@ fn without_urls(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
+fn run(arguments: Arguments) -> Result<(), FatalError> {
     if let Command::Serve(args) = &arguments.command {
         // Its logging and TLS may come from a configuration file.
         return serve::run(args);
@@ -144,7 +148,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     logging::init(&NodeSettings::new(Path::new("")));
     if let Command::Certificates(args) = &arguments.command {
         // It creates the files that the TLS options name.
-        return certificates::run(args).map_err(Into::into);
+        return certificates::run(args);
     }
     let files = arguments.tls.files()?;
     files.iter().try_for_each(tls::protect_clients)?;
@@ -156,12 +160,12 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         Command::Backup(args) => backup::run_backup(&args).map_err(Into::into),
         Command::Restore(args) => backup::run_restore(&args).map_err(Into::into),
         Command::Archive(args) => archive::run(args),
-        Command::Inspect(args) => inspect::run(&args).map_err(Into::into),
-        Command::Recover(args) => recover::run(&args).map_err(Into::into),
+        Command::Inspect(args) => inspect::run(&args),
+        Command::Recover(args) => recover::run(&args),
         Command::ExtractDqlite(args) => extract_dqlite::run(&args),
-        Command::User(args) => user::run(args).map_err(Into::into),
+        Command::User(args) => user::run(args),
         Command::Serve(_) | Command::Certificates(_) => Ok(()),
-        Command::Check(args) => check::run(&args).map_err(Into::into),
+        Command::Check(args) => check::run(&args),
         Command::Demo(args) => demo::run(args).map_err(Into::into),
         Command::Completions(args) => generated::print_completions(&args).map_err(Into::into),
         Command::Manual(args) => generated::write_manual(&args).map_err(Into::into),

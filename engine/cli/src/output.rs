@@ -48,6 +48,11 @@ impl Format {
     }
 }
 
+/// The message for an error of the standard output.
+pub(crate) fn write_failure(error: &io::Error) -> String {
+    format!("cannot write the output: {error}")
+}
+
 /// Prints an object field by field, as a table of two columns. Objects in it are unfolded into
 /// dotted names; arrays stay JSON.
 ///

@@ -4,11 +4,10 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
-use ringlite_log::StorageError;
 use ringlite_log::forced_recovery::ForcedRecovery;
 use ringlite_users::USERS_DATABASE;
 
-use super::tell;
+use super::{FatalError, tell};
 
 /// Force a node to continue alone, after the permanent loss of the quorum or log corruption
 ///
@@ -27,57 +26,31 @@ pub(crate) struct RecoverArgs {
     yes: bool,
 }
 
-/// Why nothing was recovered.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum RecoverError {
-    /// The directory does not allow it.
-    #[error("{0}")]
-    Storage(#[from] StorageError),
-    /// The node starts without it.
-    #[error(
-        "{} needs no recovery: its log is intact, no database file is missing, and its node is \
-         the only member",
-        path.display()
-    )]
-    Needless {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// It would start an empty cluster, which could take over the continuous backup.
-    #[error(
-        "{} has no data, because its node is a spare or has only just joined: recover another \
-         member, or start a new cluster from a backup",
-        path.display()
-    )]
-    NoData {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// Nobody has said yes.
-    #[error("nothing was changed: confirm on a terminal, or use --yes")]
-    NotConfirmed,
-    /// The terminal cannot be used.
-    #[error("cannot ask: {0}")]
-    Terminal(#[from] io::Error),
-}
-
-/// Explains, asks, and does it.
+/// Reports what may be lost, asks for confirmation, and recovers the node.
 ///
 /// # Errors
-/// If it is not possible, not needed, or not confirmed. The caller prints it.
-pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
+/// The recovery is not possible, not needed, or not confirmed.
+pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
     (forced.iter()).try_for_each(ForcedRecovery::require_complete_files)?;
     if forced.iter().all(ForcedRecovery::has_no_data) {
-        let path = args.directory.clone();
-        return Err(RecoverError::NoData { path });
+        // It would start an empty cluster, which could take over the continuous backup.
+        return Err(format!(
+            "{} has no data, because its node is a spare or has only just joined: recover another \
+             member, or start a new cluster from a backup",
+            args.directory.display()
+        )
+        .into());
     }
     // An earlier attempt may have been interrupted between two shards.
     forced.retain(|shard| !shard.is_unnecessary());
     if forced.is_empty() {
-        return Err(RecoverError::Needless {
-            path: args.directory.clone(),
-        });
+        return Err(format!(
+            "{} needs no recovery: its log is intact, no database file is missing, and its node is \
+             the only member",
+            args.directory.display()
+        )
+        .into());
     }
     for shard in &forced {
         if shard.place().count > 1 {
@@ -94,8 +67,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
             forced[0].place().count
         );
     }
-    if !args.yes && !confirms()? {
-        return Err(RecoverError::NotConfirmed);
+    if !args.yes && !confirms().map_err(|error| format!("cannot ask: {error}"))? {
+        return Err("nothing was changed: confirm on a terminal, or use --yes".into());
     }
     ForcedRecovery::apply_all(forced, |place, done| {
         tell(format_args!(

@@ -1,55 +1,39 @@
 //! Reads passwords. They are never taken from arguments, which other users of the machine can see.
 
 use std::io::{self, IsTerminal as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_runtime::typed_input::read_text;
 use ringlite_users::as_typed;
 
+use super::FatalError;
+
 /// The length of a token, in bytes before it is written out.
 const TOKEN_BYTES: usize = 32;
 
-/// Why there is no password.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretError {
-    #[error("cannot read the password from {}: {source}", path.display())]
-    File { path: PathBuf, source: io::Error },
-    #[error("cannot open the password file: {0}; pass the path of a file, not the password itself")]
-    NoFile(#[source] io::Error),
-    #[error("{} has several lines: it must contain only the password", .0.display())]
-    Lines(PathBuf),
-    #[error("cannot prompt for the password: {0}")]
-    Terminal(#[source] io::Error),
-    #[error("there is no terminal to prompt for the password of {0}: pass a file that contains it")]
-    NoTerminal(String),
-    #[error("the two passwords differ")]
-    Differ,
-    #[error("cannot get random numbers from the system")]
-    NoRandomness,
-}
-
 /// The password in a file, for a login. It keeps the extra bytes that earlier versions stored as
 /// part of a password. The node also tries it without them.
-pub(super) fn read(path: &Path) -> Result<String, SecretError> {
-    let text = read_text(path, 1).map_err(|source| match path.symlink_metadata() {
-        Ok(_) => SecretError::File {
-            path: path.to_owned(),
-            source,
-        },
+pub(super) fn read(path: &Path) -> Result<String, FatalError> {
+    let text = read_text(path, 1).map_err(|error| match path.symlink_metadata() {
+        Ok(_) => format!("cannot read the password from {}: {error}", path.display()),
         // The path may be the password.
-        Err(_) => SecretError::NoFile(source),
+        Err(_) => format!(
+            "cannot open the password file: {error}; pass the path of a file, not the password \
+             itself"
+        ),
     })?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
 }
 
 /// A new password in a file, as its user would type it.
-pub(super) fn read_new(path: &Path) -> Result<String, SecretError> {
+pub(super) fn read_new(path: &Path) -> Result<String, FatalError> {
     let text = read(path)?;
     let password = as_typed(&text);
     if password.contains(['\r', '\n']) {
-        return Err(SecretError::Lines(path.to_owned()));
+        let path = path.display();
+        return Err(format!("{path} has several lines: it must contain only the password").into());
     }
     if password.trim() != password {
         warn!(
@@ -60,28 +44,33 @@ pub(super) fn read_new(path: &Path) -> Result<String, SecretError> {
     Ok(password.to_owned())
 }
 
-/// Asks for the password of somebody, which the terminal does not show.
-pub(super) fn ask(whose: &str) -> Result<String, SecretError> {
+/// Prompts for a user's password, without echo.
+pub(super) fn ask(whose: &str) -> Result<String, FatalError> {
     if !io::stdin().is_terminal() {
-        return Err(SecretError::NoTerminal(whose.to_owned()));
+        return Err(format!(
+            "there is no terminal to prompt for the password of {whose}: pass a file that contains \
+             it"
+        )
+        .into());
     }
-    rpassword::prompt_password(format!("password for {whose}: ")).map_err(SecretError::Terminal)
+    rpassword::prompt_password(format!("password for {whose}: "))
+        .map_err(|error| format!("cannot prompt for the password: {error}").into())
 }
 
-/// Asks for a new password.
-pub(super) fn ask_twice(whose: &str) -> Result<String, SecretError> {
+/// Prompts for a new password.
+pub(super) fn ask_twice(whose: &str) -> Result<String, FatalError> {
     let password = ask(whose)?;
-    match password == ask(&format!("{whose}, again"))? {
-        true => Ok(password),
-        false => Err(SecretError::Differ),
+    if password != ask(&format!("{whose}, again"))? {
+        return Err("the two passwords differ".into());
     }
+    Ok(password)
 }
 
-/// A password that nobody can guess.
-pub(super) fn token() -> Result<String, SecretError> {
+/// A random password.
+pub(super) fn token() -> Result<String, FatalError> {
     let mut bytes = [0; TOKEN_BYTES];
     let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map_err(|_| SecretError::NoRandomness)?;
+    filled.map_err(|_| "cannot get random numbers from the system")?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_node::startup::{NodeError, NodeSettings};
-use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
+use ringlite_node::startup::NodeSettings;
+use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_runtime::transport::Transport;
 
 use super::options::Options;
-use super::secrets::{self, SecretError};
+use super::{FatalError, secrets};
 
 const TLS: &str = "TLS and authentication";
 
@@ -36,32 +36,19 @@ pub(super) struct TlsArgs {
 
 const PASSWORD_VARIABLE: &str = "RINGLITE_PASSWORD";
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TlsArgsError {
-    #[error("--tls-cert and --tls-key go together, and require --tls-ca")]
-    Incomplete,
-    #[error("--password-file requires --user; to set a new user's password, use --password-from")]
-    PasswordWithoutUser,
-    #[error("--user requires TLS: set --tls-ca to the CA certificate of the nodes")]
-    PlainPassword,
-    #[error(transparent)]
-    Settings(#[from] NodeError),
-    #[error(transparent)]
-    Files(#[from] TlsError),
-    #[error(transparent)]
-    Password(#[from] SecretError),
-}
-
 impl TlsArgs {
-    pub(super) fn files(&self) -> Result<Option<TlsFiles>, TlsArgsError> {
+    pub(super) fn files(&self) -> Result<Option<TlsFiles>, FatalError> {
         let files = self.certificates()?;
         let Some(user) = &self.user else {
-            return match self.password_file {
-                Some(_) => Err(TlsArgsError::PasswordWithoutUser),
-                None => Ok(files),
-            };
+            if self.password_file.is_some() {
+                let message = "--password-file requires --user; to set a new user's password, use \
+                               --password-from";
+                return Err(message.into());
+            }
+            return Ok(files);
         };
-        let files = files.ok_or(TlsArgsError::PlainPassword)?;
+        let files =
+            files.ok_or("--user requires TLS: set --tls-ca to the CA certificate of the nodes")?;
         let password = match (&self.password_file, std::env::var(PASSWORD_VARIABLE)) {
             (Some(path), _) => secrets::read(path)?,
             (None, Ok(password)) => password,
@@ -70,7 +57,7 @@ impl TlsArgs {
         Ok(Some(files.with_password(user, password)))
     }
 
-    fn certificates(&self) -> Result<Option<TlsFiles>, TlsArgsError> {
+    fn certificates(&self) -> Result<Option<TlsFiles>, FatalError> {
         let mut settings = NodeSettings::new(Path::new(""));
         self.files
             .apply(&mut settings, |name| std::env::var_os(name))?;
@@ -81,7 +68,7 @@ impl TlsArgs {
                 let files = TlsFiles::trusting(authority);
                 Ok(Some(files.with_certificate(certificate, key)))
             }
-            _ => Err(TlsArgsError::Incomplete),
+            _ => Err("--tls-cert and --tls-key go together, and require --tls-ca".into()),
         }
     }
 }
@@ -90,7 +77,7 @@ impl TlsArgs {
 static CLIENT_TLS: OnceLock<Arc<Tls>> = OnceLock::new();
 
 /// Enables TLS for all later connections of this process.
-pub(super) fn protect_clients(files: &TlsFiles) -> Result<(), TlsArgsError> {
+pub(super) fn protect_clients(files: &TlsFiles) -> Result<(), FatalError> {
     let tls = Tls::read(files, TlsPolicy::default())?;
     CLIENT_TLS.get_or_init(|| tls);
     Ok(())

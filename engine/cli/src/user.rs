@@ -18,14 +18,13 @@ use ringlite_users::{
     ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,
 };
 
-use super::output::Format;
+use super::output::{Format, write_failure};
 use super::results::{ResultPrinter, Style};
-use super::secrets::{self, SecretError};
-use super::{Nodes, default_to_local_node, tell, tls};
+use super::{FatalError, Nodes, default_to_local_node, secrets, tell, tls};
 
 /// The longest name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
-/// Stands for all rights.
+/// Stands for all permissions.
 const ALL: &str = "all";
 /// The file in the data directory that holds a pending `user reset-admin` until the node starts.
 const ADMIN_RESET_FILE: &str = "regain";
@@ -182,65 +181,7 @@ struct NewRights {
     on: Option<String>,
 }
 
-/// Why the users are as they were.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UserError {
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    #[error(transparent)]
-    Password(#[from] HashError),
-    #[error(transparent)]
-    Secret(#[from] SecretError),
-    #[error("there are no users yet: anyone who can reach a node has full access")]
-    NoUsers,
-    #[error("there is no user {0:?}")]
-    NoUser(String),
-    #[error("the user {0:?} already exists: see `ringlite user password`, grant and revoke")]
-    Exists(String),
-    #[error(
-        "{0:?} is not a permission: use read, write, schema, create, backup, operate, users or all"
-    )]
-    NoRight(String),
-    #[error("a name must have 1 to {NAME_BYTES_MAX} bytes")]
-    Name,
-    #[error("--on names no database: is a variable empty?")]
-    NoDatabase,
-    #[error("a node is running on {}: stop it first", .0.display())]
-    Runs(PathBuf),
-    #[error("{0:?} has no such permission")]
-    HasNone(String),
-    #[error(
-        "{0:?} has the permission {1:?} in all databases: revoke it without --on, and grant it \
-         again for individual databases"
-    )]
-    Everywhere(String, String),
-    #[error("the first user has all permissions: omit --grant")]
-    FirstHasAll,
-    #[error(
-        "it would be impossible to log in as {0:?}: give the first user a password (--password or \
-         --token), or the name in your certificate"
-    )]
-    FirstIsUnknown(String),
-    #[error(transparent)]
-    Import(#[from] rqlite::ImportError),
-    #[error(
-        "the first user has all permissions, and no user in the file has `all` and a password: \
-         first run `ringlite user add` for an administrator"
-    )]
-    ImportsNoFirst,
-    #[error("{0:?} is a cluster-wide permission: omit --on")]
-    OfCluster(String),
-    #[error("cannot write the output: {0}")]
-    Output(#[source] io::Error),
-    #[error("cannot write {}: {source}", path.display())]
-    Regain { path: PathBuf, source: io::Error },
-    #[error("{} is not a node's data directory", .0.display())]
-    NoDirectory(PathBuf),
-}
-
-/// # Errors
-/// Those of the connection and of the table of users. The caller prints it.
-pub(crate) fn run(args: UserArgs) -> Result<(), UserError> {
+pub(crate) fn run(args: UserArgs) -> Result<(), FatalError> {
     match args.command {
         UserCommand::Add {
             nodes,
@@ -304,7 +245,7 @@ pub(crate) fn run(args: UserArgs) -> Result<(), UserError> {
     }
 }
 
-fn list(nodes: &Nodes, json: bool) -> Result<(), UserError> {
+fn list(nodes: &Nodes, json: bool) -> Result<(), FatalError> {
     let users = open(nodes)?.query(LIST, &[])?;
     let format = match json {
         true => Format::Json,
@@ -312,12 +253,14 @@ fn list(nodes: &Nodes, json: bool) -> Result<(), UserError> {
     };
     let style = Style::from(format);
     let mut printer = ResultPrinter::new(io::stdout().lock(), &style);
-    printer.print(&users).map_err(UserError::Output)
+    printer
+        .print(&users)
+        .map_err(|error| write_failure(&error).into())
 }
 
 impl NewPassword {
-    /// The password that is wanted; `None` if none is.
-    fn take(&self) -> Result<Option<String>, UserError> {
+    /// Reads, generates or prompts for the password, if the options request one.
+    fn take(&self) -> Result<Option<String>, FatalError> {
         if let Some(path) = &self.password_from {
             return Ok(Some(secrets::read_new(path)?));
         }
@@ -337,10 +280,10 @@ fn hashed(password: &str) -> Result<Value, HashError> {
     hash_password(password).map(Value::Text)
 }
 
-/// The rights that words mean, each with the database that it is for.
-fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, UserError> {
+/// Parses the names of permissions into pairs of a database and a permission.
+fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, FatalError> {
     if database == Some("") {
-        return Err(UserError::NoDatabase);
+        return Err("--on names no database: is a variable empty?".into());
     }
     let mut rights = Permissions::NONE;
     for word in words {
@@ -350,9 +293,15 @@ fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, U
                 Some(_) => Permissions::ALL.without(Permissions::OF_CLUSTER),
                 None => Permissions::ALL,
             },
-            (None, _) => return Err(UserError::NoRight(word.clone())),
+            (None, _) => {
+                return Err(format!(
+                    "{word:?} is not a permission: use read, write, schema, create, backup, \
+                     operate, users or all"
+                )
+                .into());
+            }
             (Some(right), Some(_)) if right.overlaps(Permissions::OF_CLUSTER) => {
-                return Err(UserError::OfCluster(word.clone()));
+                return Err(format!("{word:?} is a cluster-wide permission: omit --on").into());
             }
             (Some(right), _) => right,
         };
@@ -365,11 +314,13 @@ fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, U
 }
 
 /// Opens the database of the users.
-fn open(nodes: &Nodes) -> Result<Client, UserError> {
+fn open(nodes: &Nodes) -> Result<Client, FatalError> {
     let mut client = nodes.leader()?;
     match client.open_for(SessionOptions::default(), USERS_DATABASE, false) {
         Ok(()) => Ok(client),
-        Err(error) if is_missing(&error) => Err(UserError::NoUsers),
+        Err(error) if is_missing(&error) => {
+            Err("there are no users yet: anyone who can reach a node has full access".into())
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -379,13 +330,13 @@ fn is_missing(error: &ClientError) -> bool {
     matches!(error, ClientError::Failure { code: 12, .. })
 }
 
-/// Takes rights back: without a database, wherever the user has them.
+/// Revokes permissions in one database, or in all of them.
 fn revoke(
     client: &mut Client,
     name: &str,
     database: Option<&str>,
     rights: &[[Value; 2]],
-) -> Result<(), UserError> {
+) -> Result<(), FatalError> {
     let words = rights.iter().map(|[_, right]| right.clone());
     let list = vec!["?"; rights.len()].join(", ");
     let of_user = format!("user = ? AND right IN ({list})");
@@ -398,25 +349,33 @@ fn revoke(
         let everywhere = format!("SELECT right FROM grants WHERE {of_user} AND database = ''");
         let everywhere = client.query(&everywhere, &parameters)?;
         if let Some([Value::Text(right)]) = everywhere.rows.first().map(Vec::as_slice) {
-            return Err(UserError::Everywhere(name.to_owned(), right.clone()));
+            return Err(format!(
+                "{name:?} has the permission {right:?} in all databases: revoke it without --on, \
+                 and grant it again for individual databases"
+            )
+            .into());
         }
         place = " AND database = ?";
         parameters.push(Value::Text(database.to_owned()));
     }
     let sql = format!("DELETE FROM grants WHERE {of_user}{place}");
     match client.execute(&sql, &parameters)?.changes {
-        0 => Err(UserError::HasNone(name.to_owned())),
+        0 => Err(format!("{name:?} has no such permission").into()),
         _ => Ok(()),
     }
 }
 
-fn require(client: &mut Client, name: &str) -> Result<(), UserError> {
+fn exists(client: &mut Client, name: &str) -> Result<bool, ClientError> {
     let sql = "SELECT id FROM users WHERE name = ?";
     let found = client.query(sql, &[Value::Text(name.to_owned())])?;
-    match found.rows.is_empty() {
-        true => Err(UserError::NoUser(name.to_owned())),
-        false => Ok(()),
+    Ok(!found.rows.is_empty())
+}
+
+fn require(client: &mut Client, name: &str) -> Result<(), FatalError> {
+    if !exists(client, name)? {
+        return Err(format!("there is no user {name:?}").into());
     }
+    Ok(())
 }
 
 fn add_grants(client: &mut Client, name: &str, rights: &[[Value; 2]]) -> Result<(), ClientError> {
@@ -443,7 +402,11 @@ struct NewUser {
 }
 
 impl NewUser {
-    fn new(name: &str, password: Option<&str>, rights: Vec<[Value; 2]>) -> Result<Self, UserError> {
+    fn new(
+        name: &str,
+        password: Option<&str>,
+        rights: Vec<[Value; 2]>,
+    ) -> Result<Self, FatalError> {
         Ok(Self {
             name: name.to_owned(),
             password: password.map(hashed).transpose()?.unwrap_or(Value::Null),
@@ -460,7 +423,7 @@ impl NewUser {
 }
 
 /// Opens the database of the users, or creates it. Also returns whether there are no users yet.
-fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), UserError> {
+fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), FatalError> {
     let mut client = nodes.leader()?;
     match client.open_for(SessionOptions::default(), USERS_DATABASE, false) {
         Err(error) if is_missing(&error) => client.open(USERS_DATABASE)?,
@@ -468,13 +431,6 @@ fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), UserError> {
     }
     let tables = client.query(ringlite_users::HAS_TABLES, &[])?;
     Ok((client, tables.rows != [[Value::Integer(2)]]))
-}
-
-fn exists(client: &mut Client, name: &str) -> Result<bool, UserError> {
-    match require(client, name) {
-        Err(UserError::NoUser(_)) => Ok(false),
-        found => found.map(|()| true),
-    }
 }
 
 /// Adds users in one transaction. The caller may lose access with its commit, if these are the
@@ -500,27 +456,38 @@ fn add(
     name: &str,
     password: &NewPassword,
     grant: NewRights,
-) -> Result<(), UserError> {
+) -> Result<(), FatalError> {
     check_name(name)?;
     let (mut client, is_first) = open_or_create(nodes)?;
     let words = match is_first {
-        true if !grant.grant.iter().all(|it| it.eq_ignore_ascii_case(ALL)) => {
-            return Err(UserError::FirstHasAll);
+        true if !grant
+            .grant
+            .iter()
+            .all(|word| word.eq_ignore_ascii_case(ALL)) =>
+        {
+            return Err("the first user has all permissions: omit --grant".into());
         }
         true => vec![ALL.to_owned()],
         false => grant.grant,
     };
     let rights = grants(&words, grant.on.as_deref())?;
+    let duplicate = || {
+        format!("the user {name:?} already exists: see `ringlite user password`, grant and revoke")
+    };
     if !is_first && exists(&mut client, name)? {
-        return Err(UserError::Exists(name.to_owned()));
+        return Err(duplicate().into());
     }
     let user = NewUser::new(name, password.take()?.as_deref(), rights)?;
     if is_first && !user.can_log_in() {
-        return Err(UserError::FirstIsUnknown(name.to_owned()));
+        return Err(format!(
+            "it would be impossible to log in as {name:?}: give the first user a password \
+             (--password or --token), or the name in your certificate"
+        )
+        .into());
     }
     match insert(&mut client, is_first, &[user]) {
         // The name is the only unique column.
-        Err(ClientError::Failure { code: 2067, .. }) => Err(UserError::Exists(name.to_owned())),
+        Err(ClientError::Failure { code: 2067, .. }) => Err(duplicate().into()),
         Err(error) => Err(error.into()),
         Ok(()) if is_first && name != ANYBODY => {
             // The standard output may be a file that receives the token.
@@ -535,7 +502,7 @@ fn add(
 }
 
 /// Adds the users of an rqlite file: all of them, or none.
-fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
+fn import(nodes: &Nodes, file: &Path) -> Result<(), FatalError> {
     let imported = rqlite::read(file)?;
     let (mut client, are_first) = open_or_create(nodes)?;
     let (mut users, mut report) = (Vec::new(), Vec::new());
@@ -566,7 +533,9 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
         }
     }
     if !has_administrator {
-        return Err(UserError::ImportsNoFirst);
+        let message = "the first user has all permissions, and no user in the file has `all` and a \
+                       password: first run `ringlite user add` for an administrator";
+        return Err(message.into());
     }
     insert(&mut client, are_first, &users)?;
     if are_first {
@@ -576,21 +545,25 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
     Ok(())
 }
 
-fn check_name(name: &str) -> Result<(), UserError> {
-    match (1..=NAME_BYTES_MAX).contains(&name.len()) {
-        true => Ok(()),
-        false => Err(UserError::Name),
+fn check_name(name: &str) -> Result<(), FatalError> {
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+        return Err(format!("a name must have 1 to {NAME_BYTES_MAX} bytes").into());
     }
+    Ok(())
 }
 
 /// Records the new administrator in a data directory, for the node's next start.
-fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(), UserError> {
+fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(), FatalError> {
     check_name(name)?;
     if !directory.join("identity").is_file() {
-        return Err(UserError::NoDirectory(directory.to_owned()));
+        return Err(format!("{} is not a node's data directory", directory.display()).into());
     }
     if ringlite_log::is_in_use(directory) {
-        return Err(UserError::Runs(directory.to_owned()));
+        return Err(format!(
+            "a node is running on {}: stop it first",
+            directory.display()
+        )
+        .into());
     }
     let password = match password.take()? {
         Some(password) => password,
@@ -614,7 +587,7 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
         }
         file.write_all(word.to_string().as_bytes())
     });
-    written.map_err(|source| UserError::Regain { path, source })?;
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     tell(format_args!(
         "start the node: {name:?} can then log in, and has all permissions"
     ));

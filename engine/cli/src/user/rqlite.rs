@@ -8,45 +8,19 @@ use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::{Map, Value};
 
+use crate::FatalError;
+
 const FILE_MIB_MAX: u64 = 64;
 
-/// One of its users.
+/// A user in the file.
 #[derive(Debug, PartialEq)]
 pub(super) struct Imported {
     pub(super) name: String,
     pub(super) password: Option<String>,
     pub(super) rights: Permissions,
-    /// Whether he may load SQLite files there, which takes a right here that allows much more.
+    /// Whether the user may load SQLite files in rqlite, but lacks the much wider permission that
+    /// this requires in Ringlite.
     pub(super) loads: bool,
-}
-
-/// Why a file cannot be taken over.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ImportError {
-    #[error("cannot read {path}: {source}")]
-    Read {
-        path: String,
-        source: std::io::Error,
-    },
-    #[error(
-        "{path} is not an rqlite user file, which is a list like [{{\"username\": \"ada\", \
-         \"password\": \"...\", \"perms\": [\"all\"]}}]: {source}"
-    )]
-    Form {
-        path: String,
-        source: serde_json::Error,
-    },
-    #[error("{user:?} has the permission {name:?}, which rqlite does not have")]
-    Permission { user: String, name: String },
-    #[error(
-        "{0:?} has a password hash, which is not supported: put the password in the file, or omit \
-         it and use `ringlite user password`"
-    )]
-    Hash(String),
-    #[error("the file has more than one entry for {0:?}: merge them")]
-    Duplicate(String),
-    #[error("the password of {0:?} is not a string: put it in double quotes")]
-    Unquoted(String),
 }
 
 #[derive(Deserialize)]
@@ -57,23 +31,25 @@ struct Entry {
     perms: Vec<String>,
 }
 
-/// Reads the users of a file. Who may do everything comes first.
-pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
-    let name = || path.display().to_string();
+/// Reads the users of a file. Those with all permissions come first.
+pub(super) fn read(path: &Path) -> Result<Vec<Imported>, FatalError> {
+    let file = path.display();
     let text = read_text(path, FILE_MIB_MAX);
-    let text = text.map_err(|source| ImportError::Read {
-        path: name(),
-        source,
-    })?;
-    let entries = parse(&text).map_err(|source| ImportError::Form {
-        path: name(),
-        source,
+    let text = text.map_err(|error| format!("cannot read {file}: {error}"))?;
+    let entries = parse(&text).map_err(|error| {
+        format!(
+            "{file} is not an rqlite user file, which is a list like [{{\"username\": \"ada\", \
+             \"password\": \"...\", \"perms\": [\"all\"]}}]: {error}"
+        )
     })?;
     let mut users: Vec<Imported> = Vec::new();
     for entry in entries {
         let user = imported(entry)?;
         if users.iter().any(|other| other.name == user.name) {
-            return Err(ImportError::Duplicate(user.name));
+            let name = user.name;
+            return Err(
+                format!("the file has more than one entry for {name:?}: merge them").into(),
+            );
         }
         users.push(user);
     }
@@ -95,7 +71,8 @@ fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
     entries.collect()
 }
 
-fn imported(entry: Entry) -> Result<Imported, ImportError> {
+fn imported(entry: Entry) -> Result<Imported, FatalError> {
+    let user = &entry.username;
     let all_sql =
         Permissions::READ | Permissions::WRITE | Permissions::SCHEMA | Permissions::CREATE;
     let mut rights = Permissions::NONE;
@@ -110,19 +87,30 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
             "status" | "ready" | "snapshot" | "ui" | "join" | "join-read-only"
             | "join-read-replica" => Permissions::NONE,
             _ => {
-                let (user, name) = (entry.username, name.clone());
-                return Err(ImportError::Permission { user, name });
+                return Err(format!(
+                    "{user:?} has the permission {name:?}, which rqlite does not have"
+                )
+                .into());
             }
         };
     }
     let password = match entry.password {
         None => None,
         Some(Value::String(password)) => Some(password),
-        Some(_) => return Err(ImportError::Unquoted(entry.username)),
+        Some(_) => {
+            return Err(format!(
+                "the password of {user:?} is not a string: put it in double quotes"
+            )
+            .into());
+        }
     };
     let is_hash = |password: &String| password.len() == 60 && password.starts_with("$2");
     if password.as_ref().is_some_and(is_hash) {
-        return Err(ImportError::Hash(entry.username));
+        return Err(format!(
+            "{user:?} has a password hash, which is not supported: put the password in the file, \
+             or omit it and use `ringlite user password`"
+        )
+        .into());
     }
     let is_anybody = entry.username == "*";
     Ok(Imported {
@@ -144,7 +132,7 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
 mod tests {
     use super::*;
 
-    fn read_bytes(text: impl AsRef<[u8]>) -> Result<Vec<Imported>, ImportError> {
+    fn read_bytes(text: impl AsRef<[u8]>) -> Result<Vec<Imported>, FatalError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
         read(file.path())

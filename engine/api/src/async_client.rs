@@ -116,8 +116,7 @@ impl AsyncClient {
         sql: &str,
         parameters: impl Params,
     ) -> Result<Vec<T>> {
-        let rows = self.query(sql, parameters).await?;
-        rows.iter().map(|row| row.to()).collect()
+        self.query(sql, parameters).await?.map_all(|row| row.to())
     }
 
     /// Runs one statement, and returns its rows in batches from one snapshot. The result may have

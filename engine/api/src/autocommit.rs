@@ -36,8 +36,7 @@ impl Database {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let rows = self.query(sql, parameters.into_given()?)?;
-        rows.first().map(|row| read(&row)).transpose()
+        self.query(sql, parameters.into_given()?)?.map_first(read)
     }
 
     /// Async version of [`Database::query_row`].
@@ -50,8 +49,9 @@ impl Database {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let rows = self.query_async(sql, parameters.into_given()?).await?;
-        rows.first().map(|row| read(&row)).transpose()
+        self.query_async(sql, parameters.into_given()?)
+            .await?
+            .map_first(read)
     }
 
     /// [`Statements::query_map`] outside a transaction.
@@ -62,10 +62,9 @@ impl Database {
         &self,
         sql: &str,
         parameters: impl Params,
-        mut read: impl FnMut(&Row<'_>) -> Result<T>,
+        read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let rows = self.query(sql, parameters.into_given()?)?;
-        rows.iter().map(|row| read(&row)).collect()
+        self.query(sql, parameters.into_given()?)?.map_all(read)
     }
 
     /// Async version of [`Database::query_map`].
@@ -76,10 +75,11 @@ impl Database {
         &self,
         sql: &str,
         parameters: impl Params,
-        mut read: impl FnMut(&Row<'_>) -> Result<T>,
+        read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let rows = self.query_async(sql, parameters.into_given()?).await?;
-        rows.iter().map(|row| read(&row)).collect()
+        self.query_async(sql, parameters.into_given()?)
+            .await?
+            .map_all(read)
     }
 
     /// [`Statements::query_as`] outside a transaction.
@@ -117,10 +117,7 @@ impl Statements for Database {
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
-        Ok(Prepared {
-            within: self,
-            sql: sql.into(),
-        })
+        Ok(Prepared::new(self, sql))
     }
 
     fn query_each(

@@ -48,7 +48,8 @@ impl Database {
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.session.write(|at| work(&Tx::for_write(at)))
+        self.session
+            .write(|connection| work(&Tx::for_write(connection)))
     }
 
     /// Async version of [`Database::write`]. `work` runs on one of the node's threads. Dropping the
@@ -72,7 +73,9 @@ impl Database {
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        (self.session.write_async(move |at| work(&Tx::for_write(at)))).await
+        self.session
+            .write_async(move |connection| work(&Tx::for_write(connection)))
+            .await
     }
 
     /// Runs `work` in a read-only transaction at the given consistency level. All its statements
@@ -102,7 +105,9 @@ impl Database {
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         let session = &self.session;
-        session.read(level, |at| work(&Tx::for_read(at, session.is_on_leader())))
+        session.read(level, |connection| {
+            work(&Tx::for_read(connection, session.is_on_leader()))
+        })
     }
 
     /// Async version of [`Database::read`]. `work` runs on one of the node's threads. Dropping the
@@ -129,8 +134,8 @@ impl Database {
     ) -> Result<T, E> {
         let database = self.clone();
         (self.session)
-            .read_async(level, move |at| {
-                work(&Tx::for_read(at, database.session.is_on_leader()))
+            .read_async(level, move |connection| {
+                work(&Tx::for_read(connection, database.session.is_on_leader()))
             })
             .await
     }

@@ -122,10 +122,9 @@ impl OpenTransaction {
         &self,
         sql: &str,
         parameters: impl Params,
-        mut read: impl FnMut(&Row<'_>) -> Result<T>,
+        read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let rows = self.all_rows(sql, parameters).await?;
-        rows.iter().map(|row| read(&row)).collect()
+        self.all_rows(sql, parameters).await?.map_all(read)
     }
 
     /// Async version of [`Statements::query_row`].
@@ -138,8 +137,7 @@ impl OpenTransaction {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let rows = self.all_rows(sql, parameters).await?;
-        rows.first().map(|row| read(&row)).transpose()
+        self.all_rows(sql, parameters).await?.map_first(read)
     }
 
     /// Async version of [`Statements::query_as`].
@@ -165,10 +163,7 @@ impl Statements for OpenTransaction {
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
-        Ok(Prepared {
-            within: self,
-            sql: sql.into(),
-        })
+        Ok(Prepared::new(self, sql))
     }
 
     fn query_each(

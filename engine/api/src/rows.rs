@@ -43,6 +43,17 @@ impl Rows {
         Self::new(reply.into_rows())
     }
 
+    pub(crate) fn map_first<T>(
+        &self,
+        read: impl FnOnce(&Row<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.first().map(|row| read(&row)).transpose()
+    }
+
+    pub(crate) fn map_all<T>(&self, mut read: impl FnMut(&Row<'_>) -> Result<T>) -> Result<Vec<T>> {
+        self.iter().map(|row| read(&row)).collect()
+    }
+
     /// The columns.
     pub fn columns(&self) -> &[Column] {
         &self.columns

@@ -115,11 +115,16 @@ pub trait Statements {
 /// ```
 #[derive(Debug)]
 pub struct Prepared<'a, S> {
-    pub(super) within: &'a S,
-    pub(super) sql: Box<str>,
+    within: &'a S,
+    sql: Box<str>,
 }
 
-impl<S: Statements> Prepared<'_, S> {
+impl<'a, S: Statements> Prepared<'a, S> {
+    pub(crate) fn new(within: &'a S, sql: &str) -> Self {
+        let sql = sql.into();
+        Self { within, sql }
+    }
+
     /// Runs the statement like [`Statements::execute`].
     ///
     /// # Errors

@@ -107,10 +107,10 @@ impl fmt::Debug for Tx<'_> {
 }
 
 fn check_keeps_transaction(sql: &str) -> Result<()> {
-    match ends_transaction(sql) {
-        true => Err(managed_transaction_error()),
-        false => Ok(()),
+    if ends_transaction(sql) {
+        return Err(managed_transaction_error());
     }
+    Ok(())
 }
 
 /// Runs a statement on this thread to its first row.
@@ -144,10 +144,7 @@ impl Statements for Tx<'_> {
         if let Connection::Direct(direct) = self.connection {
             direct.prepare(sql)?;
         }
-        Ok(Prepared {
-            within: self,
-            sql: sql.into(),
-        })
+        Ok(Prepared::new(self, sql))
     }
 
     fn query_each(
@@ -181,8 +178,7 @@ impl Statements for Tx<'_> {
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
         let Connection::Direct(direct) = self.connection else {
-            let rows = self.send_query(sql, parameters)?;
-            return rows.first().map(|row| read(&row)).transpose();
+            return self.send_query(sql, parameters)?.map_first(read);
         };
         let mut rows = begin(direct, sql, parameters)?;
         let first = rows.next_row()?;

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from nodes import Cluster, until
+from harness import Cluster, until
 
 # That suite has its own pytest plugin, and so its own process.
 collect_ignore = ["compliance"]

@@ -14,7 +14,7 @@ import pytest
 import sqlalchemy as sa
 from alembic import command
 from alembic.config import Config
-from nodes import EXAMPLES, Cluster, until
+from harness import EXAMPLES, Cluster, until
 
 EXAMPLE = EXAMPLES / "sqlalchemy"
 CONFIG = EXAMPLE / "alembic.ini"

@@ -25,7 +25,7 @@ from django.db.models.expressions import RawSQL
 from django.db.utils import ConnectionHandler
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
-from nodes import Cluster
+from harness import Cluster
 
 settings.configure(
     DATABASES={"default": {"ENGINE": "ringlite.django"}},

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import ringlite
-from nodes import TIMEOUT_SECONDS, Cluster, free_address, spawn, until
+from harness import TIMEOUT_SECONDS, Cluster, free_address, spawn, until
 
 KILLS = int(os.environ.get("KILLS", "2"))
 FRAMEWORKS = ["django", "sqlalchemy"]

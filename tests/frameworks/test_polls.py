@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import ringlite
-from nodes import EXAMPLES, TIMEOUT_SECONDS, Cluster, free_address, spawn, until
+from harness import EXAMPLES, TIMEOUT_SECONDS, Cluster, free_address, spawn, until
 
 EXAMPLE = EXAMPLES / "django"
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import ringlite
 import sqlalchemy as sa
-from nodes import Cluster
+from harness import Cluster
 from sqlalchemy import exc, orm
 
 metadata = sa.MetaData()

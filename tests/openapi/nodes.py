@@ -1,24 +1,21 @@
 """A cluster on the loopback interface, and a session that can reach nothing else."""
 
 import os
-import random
-import socket
 import subprocess
-import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+import harness
 import requests
+from harness import TIMEOUT_SECONDS, until
 from requests.adapters import HTTPAdapter
 
 RINGLITE = os.environ["RINGLITE"]
 IS_LONG = bool(os.environ["OPENAPI_LONG"])
-ROOT = Path(__file__).parents[2]
-PATIENCE_SECONDS = 60
 ADMIN = ("admin", "first password")
 READER = ("reader", "second password")
 
@@ -44,7 +41,7 @@ class Cluster:
         """Sends a request to the first node, by default with all permissions."""
         options.setdefault("auth", ADMIN if self.has_users else None)
         url = self.urls[0] + path
-        return self.session.request(method, url, timeout=PATIENCE_SECONDS, **options)
+        return self.session.request(method, url, timeout=TIMEOUT_SECONDS, **options)
 
     def execute(self, *statements: str) -> requests.Response:
         response = self.call("POST", "/db/execute", json=statements)
@@ -56,36 +53,17 @@ class Cluster:
         return self.call("GET", "/openapi.json").json()
 
 
-def wait_until(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while time.monotonic() < deadline:
-        with suppress(requests.RequestException):
-            if condition():
-                return
-        time.sleep(0.02)
-    raise TimeoutError(f"waited {PATIENCE_SECONDS} s until {what}")
-
-
-def free_address(stack: ExitStack) -> str:
-    """An unused address below the ephemeral ports, reserved as in tests/clients/js/nodes.js."""
-    while True:
-        port = random.SystemRandom().randrange(7_000, 9_000)
-        with suppress(OSError), socket.socket() as probe:
-            stack.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0ringlite-test-port-{port}")
-            probe.bind(("127.0.0.1", port))
-            return f"127.0.0.1:{port}"
-
-
 def run(directory: Path, *arguments: str) -> None:
-    subprocess.run([RINGLITE, *arguments], cwd=directory, check=True, timeout=PATIENCE_SECONDS)
+    subprocess.run([RINGLITE, *arguments], cwd=directory, check=True, timeout=TIMEOUT_SECONDS)
 
 
-def tls_options(name: str) -> list[str]:
-    return ["--tls-ca=ca.pem", f"--tls-cert={name}.pem", f"--tls-key={name}.key"]
+def tls_options(directory: Path, name: str) -> list[str]:
+    own = directory / name
+    return [f"--tls-ca={directory}/ca.pem", f"--tls-cert={own}.pem", f"--tls-key={own}.key"]
 
 
 def add_users(directory: Path, address: str) -> None:
-    add = ["user", "add", *tls_options("client-root"), address]
+    add = ["user", "add", *tls_options(directory, "client-root"), address]
     run(directory, *add, "root")
     for (name, password), permissions in [(ADMIN, "all"), (READER, "read")]:
         (directory / "password").write_text(password)
@@ -100,29 +78,22 @@ def lead_at_second_node(cluster: Cluster) -> bool:
 @contextmanager
 def start(directory: Path, *, has_users: bool) -> Iterator[Cluster]:
     """Three voters, of which the second one leads. No node may exit before the end."""
-    with ExitStack() as stack:
-        addresses = [free_address(stack) for _ in range(3)]
-        members = ",".join(f"{id_}={address}" for id_, address in enumerate(addresses, 1))
-        # A busy machine must not cause elections.
-        options = ["--cluster", members, "--election-timeout=3s"]
+    options = []
+    if has_users:
+        run(directory, "certificates", ".", "--host=127.0.0.1", "--client=root")
+        options = tls_options(directory, "127.0.0.1")
+    nodes = harness.Cluster(directory, 3, *options, election_timeout="3s")
+    scheme = "https" if has_users else "http"
+    cluster = Cluster(
+        [f"{scheme}://{address}" for address in nodes.addresses], directory, has_users
+    )
+    with nodes, cluster.session:
+        until("a node leads", lambda: cluster.call("GET", "/readyz?sync", auth=None).ok)
         if has_users:
-            run(directory, "certificates", ".", "--host=127.0.0.1", "--client=root")
-            options += tls_options("127.0.0.1")
-        nodes = []
-        for id_ in (1, 2, 3):
-            log = stack.enter_context((directory / f"{id_}.log").open("w"))
-            command = [RINGLITE, "serve", f"data-{id_}", f"--id={id_}", *options]
-            nodes.append(subprocess.Popen(command, cwd=directory, stdout=log, stderr=log))
-            stack.callback(nodes[-1].wait)
-            stack.callback(nodes[-1].kill)
-        scheme = "https" if has_users else "http"
-        cluster = Cluster([f"{scheme}://{address}" for address in addresses], directory, has_users)
-        stack.enter_context(cluster.session)
-        wait_until("a node leads", lambda: cluster.call("GET", "/readyz?sync", auth=None).ok)
-        if has_users:
-            add_users(directory, addresses[0])
-        wait_until("node 2 leads", lambda: lead_at_second_node(cluster))
+            add_users(directory, nodes.addresses[0])
+        until("node 2 leads", lambda: lead_at_second_node(cluster))
         yield cluster
-        assert [node.poll() for node in nodes] == [None] * 3, f"see the logs in {directory}"
+        exit_codes = [process.poll() for process in nodes.processes.values()]
+        assert exit_codes == [None] * 3, f"see the logs in {directory}"
         for path in directory.glob("*.log"):
             assert "panicked" not in path.read_text(), path

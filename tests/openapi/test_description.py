@@ -11,8 +11,9 @@ from typing import Any
 
 import openapi_spec_validator
 import pytest
+from harness import ROOT
 from jsonschema import Draft202012Validator
-from nodes import ADMIN, IS_LONG, READER, RINGLITE, ROOT, Cluster
+from nodes import ADMIN, IS_LONG, READER, RINGLITE, Cluster
 
 METHODS = {"GET", "POST", "PUT", "PATCH", "DELETE"}
 SOURCES = ROOT / "engine/http/src"

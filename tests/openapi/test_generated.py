@@ -6,7 +6,8 @@ import zlib
 from typing import Any
 
 import schemathesis
-from nodes import ADMIN, IS_LONG, PATIENCE_SECONDS, Cluster
+from harness import TIMEOUT_SECONDS
+from nodes import ADMIN, IS_LONG, Cluster
 from schemathesis import Case
 from schemathesis.specs.openapi import checks
 from test_description import assemble, closed
@@ -121,7 +122,7 @@ def check(case: Case[Any], cluster: Cluster) -> None:
         session=cluster.session,
         auth=ADMIN if cluster.has_users else None,
         verify=cluster.session.verify,
-        timeout=PATIENCE_SECONDS,
+        timeout=TIMEOUT_SECONDS,
     )
     status = response.status_code
     summary = f"{status} {response.content[:300]!r} for {case}"

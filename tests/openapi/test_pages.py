@@ -5,7 +5,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from nodes import PATIENCE_SECONDS, ROOT, Cluster, start
+from harness import ROOT, TIMEOUT_SECONDS
+from nodes import Cluster, start
 
 # A command continues on indented lines while a quotation is open.
 EXAMPLE = re.compile(r"(?m)^\$ ((?:'[^']*'|[^'\n])*)\n((?:(?!\$ ).*\n)*)")
@@ -24,7 +25,7 @@ def output_of(command: str, expected: str, cluster: Cluster) -> str:
     addresses = {f"127.0.0.1:900{at}": url[7:] for at, url in enumerate(cluster.urls, 1)}
     command = re.sub(r"127\.0\.0\.1:\d+", lambda found: addresses[found[0]], command)
     with subprocess.Popen(
-        ["timeout", str(PATIENCE_SECONDS), "sh", "-c", command.replace("curl", "curl -q -sS")],
+        ["timeout", str(TIMEOUT_SECONDS), "sh", "-c", command.replace("curl", "curl -q -sS")],
         cwd=cluster.directory,
         env={"PATH": os.environ["PATH"]},
         stdout=subprocess.PIPE,

@@ -14,6 +14,8 @@ import sys
 import tarfile
 from pathlib import Path
 
+import harness
+
 import nodes
 
 HERE = Path(__file__).parent
@@ -64,7 +66,7 @@ def fetch(package: str, folder: Path) -> Path:
 def adapt(tests: Path, addresses: list[str]) -> None:
     """Puts our nodes' addresses where tests have some written down, and free ones for nobody's."""
     known = {f"localhost:{9001 + number}": address for number, address in enumerate(addresses)}
-    nobody = nodes.free_address()
+    nobody = harness.free_address()
     known |= dict.fromkeys(["127.0.0.1:9099", "localhost:1", "127.0.0.1:1"], nobody)
     pattern = re.compile(r"\b(" + "|".join(map(re.escape, known)) + r")\b")
     for file in tests.rglob("*.py"):
@@ -86,7 +88,7 @@ def main() -> int:
         environment = os.environ | {
             "DQLITE_TEST_CLUSTER": addresses[0],
             "DQLITE_TEST_CLUSTER_NODES": ",".join(addresses),
-            "PYTHONPATH": str(HERE),
+            "PYTHONPATH": f"{HERE}:{HERE.parents[1] / 'python'}",
         }
         for package, left_out in SUITES.items():
             if package in SLOW_SUITES and not os.environ.get("CLIENTS_LONG"):

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+import harness
 import libsql
 import pytest
 import requests
@@ -28,7 +29,7 @@ ROLLED_BACK = ["SQLITE_BUSY", "STREAM_EXPIRED", "NOT_LEADER"]
 
 
 def leader_and_follower(addresses: list[str]) -> tuple[str, str]:
-    known = requests.get(f"http://{addresses[0]}/leader", timeout=nodes.PATIENCE).json()
+    known = requests.get(f"http://{addresses[0]}/leader", timeout=harness.TIMEOUT_SECONDS).json()
     leader = known["api_addr"].removeprefix("http://")
     return leader, next(address for address in addresses if address != leader)
 

@@ -17,6 +17,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+import harness
 import pyrqlite.dbapi2 as pyrqlite
 import pytest
 import requests
@@ -58,7 +59,7 @@ LEADERS: list[ReadConsistency] = ["weak", "linearizable", "strong"]
 
 def leader(addresses: list[str]) -> str:
     """The address of the node that leads."""
-    answer = requests.get(f"http://{addresses[0]}/leader", timeout=nodes.PATIENCE)
+    answer = requests.get(f"http://{addresses[0]}/leader", timeout=harness.TIMEOUT_SECONDS)
     api_address: str = answer.json()["api_addr"]
     return api_address.removeprefix("http://")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from nodes import Cluster
+from harness import Cluster
 from sqlalchemy import Pool, event
 
 pytest.register_assert_rewrite("sqlalchemy.testing.assertions")

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import harness
 from dqlitewire import NodeInfo, NodeRole
 
 import nodes
@@ -43,7 +44,7 @@ class TestClusterControl:
         self,
         previous: str,
         *,
-        timeout: float = nodes.PATIENCE,
+        timeout: float = harness.TIMEOUT_SECONDS,
     ) -> str:
         async def another() -> str | None:
             now = await self.find_leader()
@@ -63,7 +64,7 @@ class TestClusterControl:
         node_id: int,
         role: NodeRole,
         *,
-        timeout: float = nodes.PATIENCE,
+        timeout: float = harness.TIMEOUT_SECONDS,
     ) -> None:
         async def has_it() -> bool:
             members = await self.cluster_info()
@@ -88,7 +89,7 @@ class TestClusterControl:
     @contextlib.asynccontextmanager
     async def spare_node(self) -> AsyncIterator[NodeInfo]:
         """One node more, for as long as the block takes."""
-        address = nodes.free_address()
+        address = harness.free_address()
 
         async def joined() -> NodeInfo | None:
             members = await self.cluster_info()

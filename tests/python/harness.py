@@ -1,4 +1,7 @@
-"""Runs nodes and other processes for the tests. The binary is $RINGLITE."""
+"""Runs nodes and other processes for all Python suites. The binary is $RINGLITE.
+
+It uses only the standard library, because each suite has its own virtual environment.
+"""
 
 import contextlib
 import json
@@ -13,10 +16,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 T = TypeVar("T")
-EXAMPLES = Path(__file__).resolve().parents[2] / "docs/examples"
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = ROOT / "docs/examples"
 TIMEOUT_SECONDS = 60
 
-_used_ports: set[int] = set()
+_reservations: list[socket.socket] = []
 
 
 def until(what: str, probe: Callable[[], T | None]) -> T:
@@ -31,14 +35,19 @@ def until(what: str, probe: Callable[[], T | None]) -> T:
 
 
 def free_address() -> str:
-    """Returns an unused address below the ephemeral ports, and apart from other suites' ports."""
+    """Returns an unused address below the ephemeral ports, and apart from other languages' ports.
+
+    Suites run concurrently, so an abstract socket reserves the port until this process exits.
+    """
     while True:
-        port = random.randrange(1_100, 2_000)
+        port = random.SystemRandom().randrange(4_000, 7_000)
+        reservation = socket.socket(socket.AF_UNIX)
         with contextlib.suppress(OSError), socket.socket() as probe:
+            reservation.bind(f"\0ringlite-test-port-{port}")
             probe.bind(("127.0.0.1", port))
-            if port not in _used_ports:
-                _used_ports.add(port)
-                return f"127.0.0.1:{port}"
+            _reservations.append(reservation)
+            return f"127.0.0.1:{port}"
+        reservation.close()
 
 
 def spawn(*command: str | Path, signal: str = "KILL", **options: Any) -> subprocess.Popen[bytes]:
@@ -46,15 +55,38 @@ def spawn(*command: str | Path, signal: str = "KILL", **options: Any) -> subproc
     return subprocess.Popen(["setpriv", "--pdeathsig", signal, *command], **options)
 
 
-class Cluster:
-    """Nodes in separate processes. Their logs are next to their data directories."""
+def serve(directory: Path, *options: str) -> subprocess.Popen[bytes]:
+    """Starts a node. Its log is next to its data directory."""
+    with directory.with_suffix(".log").open("ab") as log:
+        return spawn(os.environ["RINGLITE"], "serve", directory, *options, stdout=log, stderr=log)
 
-    def __init__(self, directory: Path, size: int, *options: str) -> None:
+
+def kill(process: subprocess.Popen[bytes]) -> None:
+    process.kill()
+    process.wait()
+
+
+class Cluster:
+    """Nodes in separate processes, which run for as long as the `with` block.
+
+    They bootstrap together with the ids 1, 2 and so on. With `joins`, the first one bootstraps
+    alone and the others join it. A long election timeout avoids elections on a busy machine.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        size: int,
+        *options: str,
+        election_timeout: str = "1s",
+        joins: bool = False,
+    ) -> None:
         self.addresses = [free_address() for _ in range(size)]
         self.hosts = ",".join(self.addresses)
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._directory = directory
-        self._options = options
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._options = ["--election-timeout", election_timeout, *options]
+        self._joins = joins
 
     def __enter__(self) -> "Cluster":
         for address in self.addresses:
@@ -62,29 +94,26 @@ class Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for address in list(self._processes):
-            self._kill(address)
+        for process in self.processes.values():
+            kill(process)
 
     def _start(self, address: str) -> None:
-        members = ",".join(f"{n}={member}" for n, member in enumerate(self.addresses, 1))
-        number = str(self.addresses.index(address) + 1)
-        command = [os.environ["RINGLITE"], "serve", str(self._directory / number)]
-        # The long timeout avoids unplanned elections on a busy machine.
-        command += ["--id", number, "--cluster", members, "--election-timeout", "1s"]
-        with (self._directory / f"{number}.log").open("ab") as log:
-            self._processes[address] = spawn(*command, *self._options, stdout=log, stderr=log)
-
-    def _kill(self, address: str) -> None:
-        process = self._processes.pop(address)
-        process.kill()
-        process.wait()
+        number = self.addresses.index(address) + 1
+        if self._joins:
+            options = ["--listen", address]
+            if number > 1:
+                options += ["--join", self.addresses[0]]
+        else:
+            members = ",".join(f"{n}={member}" for n, member in enumerate(self.addresses, 1))
+            options = ["--id", str(number), "--cluster", members]
+        self.processes[address] = serve(self._directory / str(number), *options, *self._options)
 
     def leader(self) -> str:
         """Waits until all running nodes are reachable and one leads, and returns its address."""
 
         def probe() -> str | None:
             leaders = []
-            for address in self._processes:
+            for address in self.processes:
                 with urllib.request.urlopen(f"http://{address}/status", timeout=5) as response:
                     if json.load(response)["store"]["raft"]["state"] == "Leader":
                         leaders.append(address)
@@ -96,7 +125,7 @@ class Cluster:
     def leader_killed(self) -> Iterator[None]:
         """Kills the leader, and restarts it after the block."""
         address = self.leader()
-        self._kill(address)
+        kill(self.processes.pop(address))
         try:
             yield
         finally:

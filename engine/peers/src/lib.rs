@@ -129,6 +129,8 @@ pub struct Peers {
     capture_reports: RefCell<Vec<(NodeId, bool)>>,
     ranking: RefCell<Ranking>,
     is_metered: Cell<bool>,
+    /// Whether this node was built with change capture.
+    has_capture: bool,
 }
 
 impl Peers {
@@ -145,6 +147,7 @@ impl Peers {
             capture_reports: RefCell::default(),
             ranking: RefCell::default(),
             is_metered: Cell::new(false),
+            has_capture: true,
             identity,
             branch: Arc::default(),
             shard,
@@ -155,6 +158,13 @@ impl Peers {
         };
         peers.set(&members);
         peers
+    }
+
+    /// Sets whether this node was built with change capture, which it reports in handshakes.
+    #[must_use]
+    pub fn with_capture(mut self, has_capture: bool) -> Self {
+        self.has_capture = has_capture;
+        self
     }
 
     /// The shard to which the links belong.
@@ -499,7 +509,7 @@ impl Peers {
         Hello {
             verdict,
             home: self.identity.home,
-            lacks_capture: !ringlite_sql::HAS_CAPTURE
+            lacks_capture: !self.has_capture
                 && request.format_level_max() >= FormatLevel::UNATTENDED,
             ..response
         }

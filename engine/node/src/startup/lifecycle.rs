@@ -400,7 +400,9 @@ async fn start_shard(
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.transport.clone());
-    let peers = peers.with_hints(directory);
+    let peers = peers
+        .with_hints(directory)
+        .with_capture(ringlite_sql::HAS_CAPTURE);
     peers.set_metered(setup.settings.metered_links);
     let (manifest, _) = ManifestFile::open(directory)?;
     let cores = shard::Cores {

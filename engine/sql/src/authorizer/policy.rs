@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringlite_replica::ShardPlace;
+use ringlite_syntax::literal::quoted;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -206,8 +207,7 @@ pub(crate) fn vacuum_into(schema: &str, path: &Path) -> String {
             other => uri.push_str(&format!("%{other:02X}")),
         }
     }
-    let schema = schema.replace('"', "\"\"");
-    format!("VACUUM \"{schema}\" INTO '{uri}?vfs=unix'")
+    format!("VACUUM {} INTO '{uri}?vfs=unix'", quoted(schema))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, Error, Positions, rows::Value};
+use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::tokens;
 use rusqlite::ffi;
 
@@ -41,21 +42,22 @@ impl Attachments {
         // The run was granted only the write locks of the databases with which it began.
         connection.watch().forbid_writing();
         let now = connection.databases();
-        let is_new = |at: &&SessionDatabase| before.iter().all(|had| had.schema != at.schema);
+        let is_new =
+            |database: &&SessionDatabase| before.iter().all(|old| old.schema != database.schema);
         let Some(new) = now.iter().find(is_new) else {
             return stepped;
         };
-        let schema = new.schema.to_string_lossy().replace('"', "\"\"");
+        let schema = quoted(&new.schema.to_string_lossy());
         let attached = stepped.and_then(|step| {
             connection
                 .internal()
-                .run(&format!("PRAGMA \"{schema}\".synchronous=OFF"))?;
+                .run(&format!("PRAGMA {schema}.synchronous=OFF"))?;
             Ok(step)
         });
         if attached.is_err() {
             // A failed ATTACH must attach nothing. If the DETACH fails too, the list of databases
             // is still correct.
-            let _ = connection.internal().run(&format!("DETACH \"{schema}\""));
+            let _ = connection.internal().run(&format!("DETACH {schema}"));
             find_databases(connection);
         }
         attached
@@ -153,11 +155,11 @@ pub(super) fn take_snapshots(connection: &SessionConnection) -> Result<bool, Err
     if !connection.in_transaction() {
         return Ok(true);
     }
-    for at in databases.iter() {
-        let quoted = at.schema.to_string_lossy().replace('"', "\"\"");
+    for database in databases.iter() {
+        let schema = quoted(&database.schema.to_string_lossy());
         connection
             .internal()
-            .run(&format!("PRAGMA \"{quoted}\".user_version"))?;
+            .run(&format!("PRAGMA {schema}.user_version"))?;
     }
     Ok(false)
 }

@@ -4,6 +4,7 @@
 //! with the database, so a VACUUM of the empty database applies it.
 
 use ringlite_replica::Error;
+use ringlite_syntax::literal::quoted;
 
 use super::connection::SessionConnection;
 use crate::statement::Statement;
@@ -18,16 +19,16 @@ pub(super) fn vacuum_after(
     let Some(schema) = schema.filter(|_| !connection.in_transaction()) else {
         return Ok(None);
     };
-    let schema = schema.replace('"', "\"\"");
+    let schema = quoted(schema);
     let number = |pragma| {
         connection
             .internal()
-            .number(&format!("PRAGMA \"{schema}\".{pragma}"))
+            .number(&format!("PRAGMA {schema}.{pragma}"))
     };
     if number("page_count")? > 1 || number("auto_vacuum")? != 0 {
         return Ok(None);
     }
     // For a user who may not change the schema it does not compile, and the PRAGMA has no effect.
-    let vacuum = Statement::prepare(connection.sqlite(), &format!("VACUUM \"{schema}\""));
+    let vacuum = Statement::prepare(connection.sqlite(), &format!("VACUUM {schema}"));
     Ok(vacuum.ok().and_then(|(vacuum, _)| vacuum))
 }

@@ -2,6 +2,7 @@
 
 use ringlite_replica::request::{Account, SessionOptions};
 use ringlite_replica::{Error, ShardPlace, rows::Value};
+use ringlite_syntax::literal::quoted;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
@@ -322,10 +323,10 @@ fn count_views(connection: &SessionConnection) -> Result<i64, Error> {
     let databases = connection.databases();
     let schemas = databases
         .iter()
-        .map(|at| at.schema.to_string_lossy().replace('"', "\"\""));
+        .map(|database| quoted(&database.schema.to_string_lossy()));
     let mut views = 0;
-    for schema in schemas.chain(["temp".to_owned()]) {
-        let count = format!("SELECT count(*) FROM \"{schema}\".sqlite_schema WHERE type = 'view'");
+    for schema in schemas.chain([quoted("temp")]) {
+        let count = format!("SELECT count(*) FROM {schema}.sqlite_schema WHERE type = 'view'");
         views += connection.internal().number(&count)?;
     }
     Ok(views)

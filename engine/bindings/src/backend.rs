@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringlite::internals::BorrowedTransaction;
 use ringlite::{Database, Position, ReadLevel, Result, RowBatch, Value};
 use ringlite_replica::request::{Reply, RowLimit, SessionOptions, Source, Work};
-use ringlite_session::{Mode, NetworkSession, RESULT_BYTES_MAX};
+use ringlite_session::{Mode, NetworkSession, RESULT_BYTES_MAX, Shortcut};
 
 use crate::{Node, Waiting};
 
@@ -31,7 +31,7 @@ impl<T> Waited<T> {
 }
 
 pub(crate) enum Backend {
-    /// The node is there to keep it running.
+    /// The connection holds the node, which keeps running for as long as it is open.
     Embedded(Database, Node),
     Network(Box<NetworkSession>),
 }
@@ -124,7 +124,7 @@ impl Backend {
     ) -> Waited<RowBatch> {
         if let Self::Embedded(database, _) = self {
             let read = || database.session().query_on_this_thread(level, sql, &values);
-            if let Some(rows) = waiting.on_this_thread(read) {
+            if let Shortcut::Taken(rows) = waiting.on_this_thread(read) {
                 return Waited::Returned(rows);
             }
         }

@@ -192,7 +192,7 @@ impl Session {
                 // Each would have a session on the leader while it waits for a thread.
                 let _permit = match self.need(level)? {
                     Need::Current(_) => Some(self.current_readers.acquire().await),
-                    Need::AsItIs => None,
+                    Need::LocalCopy => None,
                 };
                 let (snapshot, session) =
                     (self.snapshot(level, Mode::Async).await?, Arc::clone(self));

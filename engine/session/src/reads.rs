@@ -17,6 +17,7 @@ use ringlite_syntax::statement_text::starts_as_query;
 use crate::closures::Connection;
 use crate::machine::{TransactionStatus, reads_counts};
 use crate::session::Session;
+use crate::shortcut::Shortcut;
 use crate::workers::Mode;
 
 /// The limit for the result of one query outside a transaction.
@@ -25,9 +26,10 @@ pub const RESULT_BYTES_MAX: usize = 64 << 20;
 /// What a read requires of this node's copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Only what its level says. It never runs on another node.
-    AsItIs,
-    /// All acknowledged writes, or those up to an index. Otherwise it runs on the leader.
+    /// The copy need not catch up first. The read never runs on another node.
+    LocalCopy,
+    /// The copy must have all acknowledged writes, or those up to an index. Otherwise the read
+    /// runs on the leader.
     Current(Option<LogIndex>),
 }
 
@@ -47,8 +49,10 @@ impl Session {
     pub fn query(&self, level: ReadLevel, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
         if let Need::Current(index) = self.need_of_query(level, sql)? {
             return match self.query_current_copy(index, sql, &parameters) {
-                Some(rows) => rows,
-                None => block_on(self.query_leader(sql, parameters, Mode::Blocking)),
+                Shortcut::Taken(rows) => rows,
+                Shortcut::Unavailable => {
+                    block_on(self.query_leader(sql, parameters, Mode::Blocking))
+                }
             };
         }
         let (readers, database) = (&self.shard().readers, block_on(self.local_copy(level))?);
@@ -63,16 +67,16 @@ impl Session {
         })
     }
 
-    /// [`Session::query`] on the calling thread. `None`: the session has to run it.
+    /// [`Session::query`] on the calling thread, unless the session has to run it.
     pub fn query_on_this_thread(
         &self,
         level: ReadLevel,
         sql: &str,
         parameters: &[Value],
-    ) -> Option<Result<RowBatch>> {
+    ) -> Shortcut<RowBatch> {
         match self.need_of_query(level, sql) {
             Ok(Need::Current(index)) => self.query_current_copy(index, sql, parameters),
-            _ => Some(self.query(level, sql, parameters.to_vec())),
+            _ => Shortcut::Taken(self.query(level, sql, parameters.to_vec())),
         }
     }
 
@@ -88,8 +92,8 @@ impl Session {
     ) -> Result<RowBatch> {
         if let Need::Current(index) = self.need_of_query(level, sql)? {
             return match self.query_current_copy_async(index, sql, &parameters).await {
-                Some(rows) => rows,
-                None => self.query_leader(sql, parameters, Mode::Async).await,
+                Shortcut::Taken(rows) => rows,
+                Shortcut::Unavailable => self.query_leader(sql, parameters, Mode::Async).await,
             };
         }
         let (readers, sql) = (&self.shard().readers, sql.to_owned());
@@ -114,10 +118,12 @@ impl Session {
     pub(crate) fn need(&self, level: ReadLevel) -> Result<Need> {
         let shard = self.shard();
         Ok(match level {
-            ReadLevel::After(at) => Need::Current(Some(shard.positions().index_of(at)?)),
+            ReadLevel::After(position) => {
+                Need::Current(Some(shard.positions().index_of(position)?))
+            }
             _ if !self.scope.attached.is_empty() => Need::Current(None),
-            ReadLevel::Local { .. } => Need::AsItIs,
-            ReadLevel::Leader if shard.leadership().is_serving() => Need::AsItIs,
+            ReadLevel::Local { .. } => Need::LocalCopy,
+            ReadLevel::Leader if shard.leadership().is_serving() => Need::LocalCopy,
             _ => Need::Current(None),
         })
     }
@@ -125,7 +131,7 @@ impl Session {
     /// Only the session has its temporary tables and its counts, whatever the level.
     fn need_of_query(&self, level: ReadLevel, sql: &str) -> Result<Need> {
         Ok(match self.need(level)? {
-            Need::AsItIs if self.calls.names_temporary_table(sql) || reads_counts(sql) => {
+            Need::LocalCopy if self.calls.names_temporary_table(sql) || reads_counts(sql) => {
                 Need::Current(None)
             }
             need => need,
@@ -143,21 +149,24 @@ impl Session {
         self.run(work, mode).await.map(Reply::into_rows)
     }
 
-    /// Reads this node's copy on this thread. `None`: the session has to run the statement.
+    /// Reads this node's copy on this thread.
     fn query_current_copy(
         &self,
         index: Option<LogIndex>,
         sql: &str,
         parameters: &[Value],
-    ) -> Option<Result<RowBatch>> {
+    ) -> Shortcut<RowBatch> {
         if self.needs_session(sql) {
-            return None;
+            return Shortcut::Unavailable;
         }
         let (readers, id) = (&self.shard().readers, self.local.id);
-        match block_on(self.current_copy(index)) {
-            Ok(copy) => readers.query_plain(id, &*copy?, sql, parameters, RESULT_BYTES_MAX),
-            Err(error) => Some(Err(error)),
-        }
+        let copy = match block_on(self.current_copy(index)) {
+            Ok(Some(copy)) => copy,
+            Ok(None) => return Shortcut::Unavailable,
+            Err(error) => return Shortcut::Taken(Err(error)),
+        };
+        let rows = readers.query_plain(id, &copy, sql, parameters, RESULT_BYTES_MAX);
+        rows.map_or(Shortcut::Unavailable, Shortcut::Taken)
     }
 
     /// The same on a reader thread. The leader's event loop serves a linearizable read sooner.
@@ -166,19 +175,20 @@ impl Session {
         index: Option<LogIndex>,
         sql: &str,
         parameters: &[Value],
-    ) -> Option<Result<RowBatch>> {
+    ) -> Shortcut<RowBatch> {
         let readers = &self.shard().readers;
         let is_for_event_loop = index.is_none() && readers.leadership().is_serving();
         if is_for_event_loop || readers.is_busy() || self.needs_session(sql) {
-            return None;
+            return Shortcut::Unavailable;
         }
         let copy = match self.current_copy(index).await {
-            Ok(copy) => copy?,
-            Err(error) => return Some(Err(error)),
+            Ok(Some(copy)) => copy,
+            Ok(None) => return Shortcut::Unavailable,
+            Err(error) => return Shortcut::Taken(Err(error)),
         };
         let (id, sql, values) = (self.local.id, sql.to_owned(), parameters.to_vec());
         let read = readers.query_plain_async(id, copy, sql, values, RESULT_BYTES_MAX);
-        read.await
+        read.await.map_or(Shortcut::Unavailable, Shortcut::Taken)
     }
 
     /// This node's copy once it has caught up. `None`: the leader has to serve the read.
@@ -204,7 +214,7 @@ impl Session {
             || self.read_settings(sql).is_some()
     }
 
-    /// This node's copy as it is, for a read at `level`.
+    /// This node's copy without catching up, for a read at `level`.
     pub(crate) async fn local_copy(&self, level: ReadLevel) -> Result<Arc<ReadDatabase>> {
         self.shard().handle.hasten(level);
         self.shard().local_copy(self.database()).await

@@ -16,6 +16,7 @@ use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retr
 use crate::route::Route;
 use crate::scope::Scope;
 use crate::session::Session;
+use crate::shortcut::Shortcut;
 use crate::workers::Mode;
 
 const BEGIN_WRITE: &str = "BEGIN IMMEDIATE";
@@ -157,8 +158,8 @@ impl Transaction {
     /// SQLite's, and [`Error::NotLeader`] if a leader change has rolled the transaction back.
     pub async fn run(&self, work: Work, mode: Mode) -> Result<Reply> {
         let reply = match self.run_on_this_thread(&work, || None, mode) {
-            Some(reply) => reply,
-            None => self.session.run(work, mode).await,
+            Shortcut::Taken(reply) => reply,
+            Shortcut::Unavailable => self.session.run(work, mode).await,
         };
         if matches!(reply, Err(Error::NotLeader { .. })) {
             self.is_lost.store(true, Ordering::Relaxed);
@@ -175,11 +176,11 @@ impl Transaction {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);
         let attempted = match self.run_on_this_thread(&commit, || route.tag(session.shard()), mode)
         {
-            None => return session.run(commit, mode).await.map(drop),
-            Some(Err(Error::OutcomeUnknown)) => Err(Failure::Unknown {
+            Shortcut::Unavailable => return session.run(commit, mode).await.map(drop),
+            Shortcut::Taken(Err(Error::OutcomeUnknown)) => Err(Failure::Unknown {
                 in_transaction: true,
             }),
-            Some(reply) => reply.map(drop).map_err(Failure::Final),
+            Shortcut::Taken(reply) => reply.map(drop).map_err(Failure::Final),
         };
         session.finish_commit(attempted, route, mode).await
     }
@@ -195,18 +196,20 @@ impl Transaction {
         }
     }
 
-    /// Returns `None` if the connection is not borrowed.
+    /// Runs `work` on the borrowed connection, if there is one and this thread may block.
     fn run_on_this_thread(
         &self,
         work: &Work,
         tag: impl FnOnce() -> Option<WriteTag>,
         mode: Mode,
-    ) -> Option<Result<Reply>> {
+    ) -> Shortcut<Reply> {
         let mut borrowed = lock(&self.borrowed);
-        let (connection, reply) = borrowed.take()?;
+        let Some((connection, reply)) = borrowed.take() else {
+            return Shortcut::Unavailable;
+        };
         if mode == Mode::Async {
             connection.return_open();
-            return None;
+            return Shortcut::Unavailable;
         }
         if let Some(tag) = tag() {
             connection.set_tag(tag);
@@ -227,7 +230,7 @@ impl Transaction {
                 }
             },
         };
-        Some(result.map_err(|error| self.session.shard().name_leader(error)))
+        Shortcut::Taken(result.map_err(|error| self.session.shard().name_leader(error)))
     }
 }
 

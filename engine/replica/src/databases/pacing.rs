@@ -31,6 +31,11 @@ const IDLE_TICKS: u64 = 10;
 
 /// The least size of a WAL that shares its memory with others.
 const SHARED_WAL_BYTES_MIN: u64 = 32 << 10;
+/// Each WAL may use all of the shared memory, until together they exceed this many times its size.
+/// It is then divided equally among them.
+const SHARED_DIVISION_FACTOR: u64 = 2;
+/// Writers wait once checkpoints could free this many times the shared memory.
+const SHARED_THROTTLE_FACTOR: u64 = 4;
 
 /// How fast a running checkpoint should write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +77,8 @@ pub(super) struct Pacing {
     is_shared_memory_full: bool,
     /// The memory of the WALs and the unapplied entries, while a full disk keeps them there.
     bytes_held_by_disk: Option<u64>,
-    /// Whether so many of them are in use that their indexes matter. Checkpoints then do not wait.
+    /// Whether the indexes of the WALs in use exceed the shared memory. Checkpoints then do not
+    /// wait.
     pub(super) is_crowded: bool,
 }
 
@@ -111,9 +117,10 @@ impl Databases {
             return unpaced(0);
         };
         let grown_bytes = state.retained_bytes().saturating_sub(start.retained_bytes);
-        let divisor = match state.is_patched(&context.config) {
-            true => PATCHED_GROWTH_DIVISOR,
-            false => GROWTH_DIVISOR,
+        let divisor = if state.is_patched(&context.config) {
+            PATCHED_GROWTH_DIVISOR
+        } else {
+            GROWTH_DIVISOR
         };
         let due_percent = 100 * divisor * grown_bytes / start.retained_bytes.max(1);
         let is_idle = context.now - state.file.committed_at >= IDLE_TICKS;
@@ -131,17 +138,20 @@ impl Databases {
         let with_wals = || self.catalogue.active().chain(self.catalogue.queued());
         let sizes = with_wals().map(|(_, state)| state.excess_bytes());
         let in_use = sizes.filter(|bytes| *bytes > 0);
-        let (count, total) = in_use.fold((0, 0), |(count, total), it| (count + 1, total + it));
-        let bytes = match total > 2 * shared_bytes {
-            true => (shared_bytes / count).max(SHARED_WAL_BYTES_MIN),
-            false => shared_bytes,
+        let (count, total) =
+            in_use.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes));
+        let bytes = if total > SHARED_DIVISION_FACTOR * shared_bytes {
+            (shared_bytes / count).max(SHARED_WAL_BYTES_MIN)
+        } else {
+            shared_bytes
         };
         context.config.set_wal_bytes(bytes.min(shared_bytes));
         // One write to each of many databases can outpace the checkpoints, which run one at a time.
         let unblocked = with_wals().filter(|(_, state)| state.file.held_by.is_none());
         let dirty = unblocked.filter(|(_, state)| !state.file.is_clean());
         let freeable = dirty.map(|(_, state)| state.excess_bytes() + WAL_INDEX_BYTES_MIN);
-        self.pacing.is_shared_memory_full = freeable.sum::<u64>() >= 4 * shared_bytes;
+        self.pacing.is_shared_memory_full =
+            freeable.sum::<u64>() >= SHARED_THROTTLE_FACTOR * shared_bytes;
         self.pacing.is_crowded = count * WAL_INDEX_BYTES_MIN > shared_bytes;
     }
 
@@ -154,7 +164,7 @@ impl Databases {
         self.catalogue.change_active(|id, state| {
             // A blocked checkpoint ends immediately, so readers do not block this one.
             let start = self.checkpoints.start_of(id);
-            if state.is_blocked() && start.is_some_and(|it| context.now - it.tick > 1) {
+            if state.is_blocked() && start.is_some_and(|start| context.now - start.tick > 1) {
                 state.file.held_by = None;
             }
             state.file.frames_max = is_behind(context, state).then(|| {
@@ -167,7 +177,11 @@ impl Databases {
             });
             is_any_behind |= state.file.frames_max.is_some();
         });
-        pacing.throttled_ticks = u64::from(is_any_behind) * (pacing.throttled_ticks + 1);
+        if is_any_behind {
+            pacing.throttled_ticks += 1;
+        } else {
+            pacing.throttled_ticks = 0;
+        }
     }
 
     /// Whether new writers of a database have to wait for a checkpoint, or for a WAL restart.
@@ -180,7 +194,9 @@ impl Databases {
     pub(crate) fn waits_for_checkpoint(&self, context: &Context, id: DatabaseId) -> bool {
         let state = self.catalogue.get(id);
         let state = state.filter(|_| !self.pacing.is_stalled());
-        state.is_some_and(|it| self.is_throttled(context, id, it) || outgrows_space(context, it))
+        state.is_some_and(|state| {
+            self.is_throttled(context, id, state) || outgrows_space(context, state)
+        })
     }
 
     /// Whether writers have to wait for a checkpoint that frees memory.
@@ -191,9 +207,10 @@ impl Databases {
 
     /// Records that a pin begins or ends to wait.
     pub(crate) fn pin_waits(&mut self, begins: bool) {
-        match begins {
-            true => self.pacing.waiting_pins += 1,
-            false => self.pacing.waiting_pins -= 1,
+        if begins {
+            self.pacing.waiting_pins += 1;
+        } else {
+            self.pacing.waiting_pins -= 1;
         }
     }
 
@@ -249,11 +266,11 @@ impl Databases {
         };
         let is_blocked = !context.disk_space.is_free()
             && (context.waits_for_space()
-                || states().any(|it| it.file.held_by == Some(Obstacle::FullDisk)));
+                || states().any(|state| state.file.held_by == Some(Obstacle::FullDisk)));
         self.pacing.bytes_held_by_disk = is_blocked.then(|| {
-            let dirty = states().filter(|it| !it.file.is_clean());
+            let dirty = states().filter(|state| !state.file.is_clean());
             let wal_bytes: u64 = dirty
-                .map(|it| it.excess_bytes() + WAL_INDEX_BYTES_MIN)
+                .map(|state| state.excess_bytes() + WAL_INDEX_BYTES_MIN)
                 .sum();
             wal_bytes + context.log_window.bytes_after(context.applied)
         });

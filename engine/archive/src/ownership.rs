@@ -1,4 +1,4 @@
-//! Changes to manifests by others than their writer, above all of the cluster that owns them.
+//! Transfers the ownership of a backup to another cluster, by updating its manifests.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::layout;
 use crate::manifest::Manifest;
 
-/// How often a manifest is read again because a node has changed it meanwhile.
+/// The most attempts to update a manifest that a node changes concurrently.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Gives a destination to a cluster, which continues it with new timelines, and fences its previous
@@ -52,7 +52,7 @@ pub(crate) fn hand_over(
     Ok(false)
 }
 
-/// Only their owner can read the files in a directory.
+/// In a directory, only a file's owner can read it, so this process must run as the nodes' user.
 fn check_user(store: &Store, key: &str) -> Result<()> {
     let (path, user) = (store.describe(key), rustix::process::geteuid().as_raw());
     let is_foreign = std::fs::metadata(&path).is_ok_and(|file| file.uid() != user);

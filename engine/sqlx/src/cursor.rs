@@ -19,14 +19,14 @@ const BATCH_BYTES: usize = 256 << 10;
 /// transaction can start over on a new leader.
 const RESTARTABLE_BATCHES: usize = 8;
 
-/// What the caller uses of a query.
+/// How much of a query's result the caller uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     FirstRow,
     Everything,
 }
 
-/// Dropping it ends the running query, and skips the remaining statements.
+/// The progress through a query's statements. Dropping it ends the running one, and skips the rest.
 pub(crate) struct Cursor<'c> {
     connection: &'c mut RingliteConnection,
     wanted: Wanted,
@@ -115,7 +115,7 @@ impl<'c> Cursor<'c> {
                 let limit = RowLimit::FIRST_ROW;
                 self.read(Work::Query { source, limit }).await?
             }
-            // It commits before any row is returned, so reading only some loses nothing.
+            // The statement commits before it returns a row, so the caller may skip rows.
             (StepKind::WriteReturning | StepKind::Other, _) => {
                 let bytes_max = ringlite_session::RESULT_BYTES_MAX;
                 let limit = RowLimit::Whole { bytes_max };
@@ -127,7 +127,9 @@ impl<'c> Cursor<'c> {
         if has_written && self.wanted == Wanted::Everything {
             self.read_last_insert_rowid().await?;
         }
-        self.changes = Some(u64::from(has_written) * batch.rows.len() as u64);
+        // RETURNING yields one row for each changed row.
+        let changes = if has_written { batch.rows.len() } else { 0 };
+        self.changes = Some(changes as u64);
         self.columns = RingliteColumn::all_of(&batch);
         self.rows = batch.rows.into_iter();
         Ok(())

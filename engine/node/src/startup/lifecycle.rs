@@ -399,8 +399,7 @@ async fn start_shard(
     let sql = start_sql(directory, setup, &replica)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
-    let peers = Peers::new(identity, address, place.number, setup.transport.clone());
-    let peers = peers
+    let peers = Peers::new(identity, address, place.number, setup.transport.clone())
         .with_hints(directory)
         .with_capture(ringlite_sql::HAS_CAPTURE);
     peers.set_metered(setup.settings.metered_links);

@@ -44,7 +44,7 @@ pub fn put_table(out: &mut Vec<u8>, table: &ChangedTable) {
 }
 
 /// Replaces the record of [`put_table`] from `start` on with a reference, and returns its id.
-pub fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
+pub(crate) fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
     let id = LAYOUT_IDS.start + (xxh3_64(&out[start..]) >> 4).cast_signed();
     out.truncate(start);
     out.push(LAYOUT);
@@ -53,14 +53,14 @@ pub fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
 }
 
 /// Appends the record of a schema change.
-pub fn put_schema(out: &mut Vec<u8>, table: &str, sql: &str) {
+pub(crate) fn put_schema(out: &mut Vec<u8>, table: &str, sql: &str) {
     out.push(SCHEMA);
     put_bytes(out, table.as_bytes());
     put_bytes(out, sql.as_bytes());
 }
 
 /// Appends the record of a row change. At least one of the rows must be given.
-pub fn put_rows(out: &mut Vec<u8>, old: Option<RowRef<'_>>, new: Option<RowRef<'_>>) {
+pub(crate) fn put_rows(out: &mut Vec<u8>, old: Option<RowRef<'_>>, new: Option<RowRef<'_>>) {
     out.push(match (old, new) {
         (None, _) => INSERT,
         (_, None) => DELETE,

@@ -93,7 +93,7 @@ impl ChangeLog {
     }
 
     /// Appends a schema change.
-    pub fn push_schema(&mut self, table: &str, sql: &str) -> io::Result<()> {
+    pub(crate) fn push_schema(&mut self, table: &str, sql: &str) -> io::Result<()> {
         self.begin_change()?;
         codec::put_schema(&mut self.tail, table, sql);
         Ok(())

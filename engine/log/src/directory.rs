@@ -121,11 +121,6 @@ impl DataDirectory {
         self.lock.clone()
     }
 
-    /// The lock file, which is one part of the [`directory_lock`](Self::directory_lock).
-    pub fn lock(&self) -> Arc<File> {
-        Arc::clone(&self.lock.file)
-    }
-
     /// Creates the directories of the shards.
     fn create_shards(&self) -> Result<(), StorageError> {
         for directory in self.shards() {

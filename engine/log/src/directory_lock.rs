@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(5);
 #[derive(Clone)]
 pub struct DirectoryLock {
     /// Earlier releases lock only this file.
-    pub(super) file: Arc<File>,
+    file: Arc<File>,
     /// An operator may delete the file as a stale lock, but not the directory.
     directory: Arc<File>,
 }

@@ -74,21 +74,18 @@ impl ManifestFile {
         Ok(())
     }
 
-    /// Replaces the manifest. Both copies are durable on return.
-    ///
-    /// # Errors
-    /// A write failed. The next start may find either manifest, so the node must stop, and must not
-    /// do anything that only one of them allows.
-    pub async fn save(&mut self, manifest: &Manifest) -> Result<(), StorageError> {
+    /// [`ManifestFile::save_with`] for the manifest's own databases.
+    pub(crate) async fn save(&mut self, manifest: &Manifest) -> Result<(), StorageError> {
         self.save_with(manifest, Arc::new(manifest.databases.clone()))
             .await
     }
 
-    /// Like [`ManifestFile::save`], with other databases than its own. Many of them are encoded on
-    /// another thread.
+    /// Replaces the manifest, with `databases` instead of its own. Many of them are encoded on
+    /// another thread. Both copies are durable on return.
     ///
     /// # Errors
-    /// The same.
+    /// A write failed. The next start may find either manifest, so the node must stop, and must not
+    /// do anything that only one of them allows.
     pub async fn save_with(
         &mut self,
         manifest: &Manifest,

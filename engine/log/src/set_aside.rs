@@ -54,7 +54,7 @@ pub(super) fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = P
 }
 
 /// Why the stopped node in this directory has left its cluster, until it sets its data aside.
-pub fn pending_reason(root: &Path) -> Option<ClaimReason> {
+pub(crate) fn pending_reason(root: &Path) -> Option<ClaimReason> {
     let identity = Identity::load(root).ok()??;
     identity.cluster?;
     identity.pending_claim().map(|claim| claim.reason)

@@ -154,7 +154,7 @@ pub fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
 }
 
 /// Derives the cluster's id from its members' incarnations. Every node computes the same id.
-pub fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
+pub(crate) fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
     let mut hash = Xxh3::new();
     for (node, incarnation) in incarnations {
         hash.update(&node.to_le_bytes());

@@ -519,7 +519,7 @@ pub fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
 
 /// Decodes a head; `None` if it is invalid. A valid head can be installed: its names are valid and
 /// unique database names.
-pub fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
+pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
     let id = SnapshotId {
         term: Term(body.try_get_u64_le().ok()?),
         serial: body.try_get_u64_le().ok()?,

@@ -16,7 +16,7 @@ pub const HELLO_BYTES: usize = 352;
 /// The peer protocol version that corresponds to a format level. A node supports the versions from
 /// the level that its cluster has reached to the highest level that it understands. So a node that
 /// is too old finds no common version, whichever side connects, even if it predates format levels.
-pub const fn version_at(level: FormatLevel) -> u16 {
+pub(crate) const fn version_at(level: FormatLevel) -> u16 {
     level.0.saturating_add(1)
 }
 
@@ -131,9 +131,9 @@ impl std::fmt::Display for Verdict {
 /// A handshake message, which describes its sender and the intended receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// See [`version_at`].
+    /// The oldest protocol version that the sender supports. A version is a format level plus one.
     pub version_min: u16,
-    /// See [`version_at`].
+    /// The newest protocol version that the sender supports.
     pub version_max: u16,
     /// Why the connection is opened.
     pub purpose: Purpose,
@@ -276,7 +276,7 @@ impl Hello {
     }
 
     /// Whether the senders of two hellos have a version in common.
-    pub fn has_common_version(&self, other: &Self) -> bool {
+    pub(crate) fn has_common_version(&self, other: &Self) -> bool {
         self.version_min <= other.version_max && other.version_min <= self.version_max
     }
 
@@ -287,7 +287,7 @@ impl Hello {
 
     /// Why the sender rejects the node that sent `request`. Completes the same sentence as
     /// [`Verdict`].
-    pub fn reason(&self, request: &Self) -> String {
+    pub(crate) fn reason(&self, request: &Self) -> String {
         if self.verdict == Verdict::OtherCluster
             && have_common_origin(self.cluster, request.cluster)
         {

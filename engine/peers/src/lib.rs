@@ -99,7 +99,7 @@ pub struct Incoming {
 
 impl Incoming {
     /// Waits until the peer has opened a newer connection.
-    pub async fn superseded(&self) {
+    async fn superseded(&self) {
         self.superseded.wait().await;
     }
 }

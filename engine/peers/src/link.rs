@@ -119,21 +119,21 @@ impl PeerLink {
 
     /// Skips the delay before the next attempt to connect, because the peer has just connected to
     /// this node.
-    pub fn redial_now(&self) {
+    pub(crate) fn redial_now(&self) {
         if !self.connected.get() {
             self.peer_connected.raise();
         }
     }
 
     /// Closes the link permanently.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.connected.set(false);
         self.closed.raise();
     }
 
     /// Queues a message for the next flush. Without a connection it is dropped, which Raft
     /// tolerates.
-    pub fn send(&self, message: &Message) {
+    pub(crate) fn send(&self, message: &Message) {
         if self.connected.get() {
             let bulk_bytes = self.outbox.borrow_mut().push(self.shard, message);
             self.send_probe(self.prober.borrow_mut().carried(bulk_bytes));
@@ -169,7 +169,7 @@ impl PeerLink {
     }
 
     /// Wakes the task that writes the queued messages to the socket.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if !self.outbox.borrow().is_empty() {
             self.written.raise();
         }
@@ -357,7 +357,7 @@ impl PeerLink {
 }
 
 /// Connects to `peer`, sends a hello, and returns the response.
-pub async fn dial(
+pub(crate) async fn dial(
     peer: &NodeAddress,
     request: &Hello,
     transport: &Transport,

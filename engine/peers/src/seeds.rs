@@ -33,7 +33,7 @@ impl Seed {
     /// The address to use from now on for the node at this seed, given the one that it advertises.
     /// An IP address that was resolved from a name may soon belong to another node, and is in no
     /// certificate.
-    pub fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
+    pub(crate) fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
         match self.host == host_of(&self.address) || advertised.is_empty() {
             true => &self.address,
             false => advertised,
@@ -56,7 +56,7 @@ impl Source {
     ///
     /// # Errors
     /// The name does not exist, or no name server responds.
-    pub async fn look_up(&self) -> io::Result<Vec<Seed>> {
+    pub(crate) async fn look_up(&self) -> io::Result<Vec<Seed>> {
         let source = self.clone();
         let mut seeds = executor::unblock(move || source.resolve()).await?;
         seeds.sort();

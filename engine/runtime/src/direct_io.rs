@@ -36,7 +36,7 @@ pub fn fall_back(file: &File, error: &io::Error) -> bool {
 }
 
 /// Writes to a file from [`open`], and [falls back](fall_back) if necessary.
-pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     match file.write_all_at(bytes, offset) {
         Err(error) if fall_back(file, &error) => file.write_all_at(bytes, offset),
         written => written,

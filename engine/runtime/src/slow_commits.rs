@@ -39,7 +39,7 @@ pub enum Cause {
 
 impl Cause {
     /// All causes, in order.
-    pub const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Lock,
         Self::ColdRead,
         Self::Sql,
@@ -51,7 +51,7 @@ impl Cause {
     ];
 
     /// Its name in the status and the metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Lock => "lock",
             Self::ColdRead => "cold_read",

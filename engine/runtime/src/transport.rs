@@ -152,7 +152,10 @@ pub fn set_timeout(socket: &std::net::TcpStream, time: Duration) -> io::Result<(
 }
 
 /// Tries the addresses of a name in order, and blocks meanwhile.
-pub fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> io::Result<std::net::TcpStream> {
+pub(crate) fn connect_to_any(
+    addresses: &[SocketAddr],
+    time: Duration,
+) -> io::Result<std::net::TcpStream> {
     let mut failure = io::Error::new(ErrorKind::NotFound, "the name resolves to no address");
     for (address, time) in deadline::attempts(addresses, time) {
         // A timeout of zero is invalid.

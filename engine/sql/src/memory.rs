@@ -11,11 +11,11 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) use account::is_heap_exceeded;
 pub use account::{
-    Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for,
-    has_room_for_statement, is_heap_nearly_full, limit_bytes, set_limit,
+    Charge, Consumer, Pressure, excessive_consumer, fullest_consumer, has_room_for_statement,
+    is_heap_nearly_full, limit_bytes, set_limit,
 };
+pub(crate) use account::{has_room_for, is_heap_exceeded};
 use admission::Admitted;
 use bytes::Bytes;
 pub use passwords::PasswordMemory;

@@ -74,7 +74,7 @@ struct Attempt<'a> {
 
 impl Logins {
     /// Passwords are checked on `cores`.
-    pub fn new(users: Arc<Users>, cores: WorkerCores) -> Self {
+    pub(crate) fn new(users: Arc<Users>, cores: WorkerCores) -> Self {
         Self::sharing(users, Arc::new(Passwords::new(cores)))
     }
 

@@ -72,7 +72,7 @@ pub fn forget(address: &str) {
 }
 
 /// Resolves `HOST:PORT` and connects to it. `time` limits the connection attempts.
-pub async fn connect(address: &str, time: Duration) -> std::io::Result<TcpStream> {
+pub(crate) async fn connect(address: &str, time: Duration) -> std::io::Result<TcpStream> {
     let addresses = resolve(address).await.map_err(Error::other)?;
     connect_to_any(&addresses, time).await
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-pub use address::connect;
+pub(crate) use address::connect;
 pub use async_task::Task;
 pub use channel::{Closed, Receiver, Sender, channel};
 use futures_lite::future::block_on;
@@ -296,11 +296,6 @@ pub async fn unblock_write<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
 /// also holds if the process is killed, since its writes can outlive it.
 pub fn hold_all(files: &[BorrowedFd<'_>]) -> io::Result<()> {
     current().ring.hold(files)
-}
-
-/// [`hold_all`] for one file.
-pub fn hold(file: BorrowedFd<'_>) -> io::Result<()> {
-    hold_all(&[file])
 }
 
 /// Writes a buffer to a file, and returns the number of bytes written. Dropping the future does not

@@ -121,7 +121,7 @@ pub fn limit_bytes() -> Option<usize> {
 }
 
 /// Whether the consumers together leave room for `bytes` more.
-pub fn has_room_for(bytes: usize) -> bool {
+pub(crate) fn has_room_for(bytes: usize) -> bool {
     limit_bytes().is_none_or(|limit| {
         let used: usize = Consumer::ALL.map(Consumer::bytes).iter().sum();
         used.saturating_add(bytes) <= limit / CONSUMERS

@@ -29,7 +29,7 @@ pub struct Minio {
 
 impl Minio {
     /// The bucket that exists at the start.
-    pub const BUCKET: &str = "backups";
+    pub(crate) const BUCKET: &str = "backups";
     /// The access key ID.
     pub const ACCESS_KEY: &str = "test-user";
     /// The secret access key.

@@ -45,7 +45,7 @@ pub struct FaultProxy {
 
 impl FaultProxy {
     /// Starts a proxy without faults in front of a plain HTTP server.
-    pub fn start(upstream: SocketAddr) -> FaultProxy {
+    pub(crate) fn start(upstream: SocketAddr) -> FaultProxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let state = State {
             fault: Fault::None,

@@ -79,7 +79,7 @@ impl Passwords {
     }
 
     /// Whether a password matches a hash. `None` unless a successful check of that hash is cached.
-    pub fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
+    pub(crate) fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
         let cached = self.cache().get(hash).copied()?;
         let key = self.key.as_ref()?;
         let is_correct = |text: &str| hmac::verify(key, text.as_bytes(), cached.as_ref()).is_ok();
@@ -87,7 +87,11 @@ impl Passwords {
     }
 
     /// Whether a password matches a hash.
-    pub async fn check(&self, hash: String, password: String) -> Result<bool, PasswordError> {
+    pub(crate) async fn check(
+        &self,
+        hash: String,
+        password: String,
+    ) -> Result<bool, PasswordError> {
         check_length(&password)?;
         if let Some(is_correct) = self.check_known(&hash, &password) {
             return Ok(is_correct);

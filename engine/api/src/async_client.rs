@@ -139,12 +139,13 @@ impl AsyncClient {
     /// [`AsyncClient::query`], and `Error::NotLeader` if the leader changes after its first batch.
     pub fn query_stream(&mut self, sql: &str, parameters: impl Params) -> Result<RowStream<'_>> {
         let values = parameters.into_given()?.bind_to(sql)?;
-        let work = match is_single_read(sql) {
-            true => Work::Query {
+        let work = if is_single_read(sql) {
+            Work::Query {
                 source: Source::text(sql, values),
                 limit: RowLimit::Batches { bytes: BATCH_BYTES },
-            },
-            false => Work::query(sql, values),
+            }
+        } else {
+            Work::query(sql, values)
         };
         let client = &self.0;
         let batches = futures_lite::stream::try_unfold(Some(work), move |work| async move {

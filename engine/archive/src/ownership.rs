@@ -56,10 +56,11 @@ pub(crate) fn hand_over(
 fn check_user(store: &Store, key: &str) -> Result<()> {
     let (path, user) = (store.describe(key), rustix::process::geteuid().as_raw());
     let is_foreign = std::fs::metadata(&path).is_ok_and(|file| file.uid() != user);
-    match store.location().is_directory() && is_foreign {
-        true => Err(Error::Conflict(format!(
+    if store.location().is_directory() && is_foreign {
+        Err(Error::Conflict(format!(
             "{path} belongs to another user: it and this command need the user of the nodes"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -100,9 +100,10 @@ impl Backend {
     pub(crate) fn run(&mut self, work: Work, waiting: &mut Waiting) -> Waited<Reply> {
         match self {
             Self::Embedded(database, _) => {
-                let mode = match waiting.skips_polling() {
-                    true => Mode::Blocking,
-                    false => Mode::Async,
+                let mode = if waiting.skips_polling() {
+                    Mode::Blocking
+                } else {
+                    Mode::Async
                 };
                 let interrupt = || database.interrupt_handle().interrupt();
                 let reply = waiting.until(database.session().run(work, mode), interrupt);

@@ -19,9 +19,9 @@ const WRITE_TIME: Duration = Duration::from_secs(1);
 const ROUND_TRIP_TIME: Duration = Duration::from_millis(300);
 /// A disk that takes longer is one without a cache that survives a power loss, or a busy one.
 const FAST_WRITE_US: u64 = 1_000;
-/// Fewer descriptors leave little room for clients.
+/// A lower limit on file descriptors allows few client connections.
 const DESCRIPTORS_MIN: u64 = 4_096;
-/// Clocks that a program reads without a system call.
+/// Clocks that can be read without a system call.
 const FAST_CLOCKS: [&str; 4] = [
     "arch_sys_counter",
     "hyperv_clocksource_tsc_page",

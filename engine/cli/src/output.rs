@@ -38,7 +38,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// A table for a terminal, JSON for whatever else reads the standard output.
+    /// A table if the standard output is a terminal, and JSON otherwise.
     pub(crate) fn of_stdout() -> Self {
         if io::stdout().is_terminal() {
             Self::Table
@@ -71,7 +71,7 @@ pub(crate) fn print_object_table(
     )
 }
 
-/// Prints a table of texts. Columns of numbers stand on the right.
+/// Prints a table of strings. Columns of numbers are right-aligned.
 ///
 /// # Errors
 /// Those of the output.
@@ -114,7 +114,7 @@ pub(crate) fn print_json(out: &mut impl Write, value: &serde_json::Value) -> io:
     writeln!(out, "{json}")
 }
 
-/// A terminal that does not tell its width, or none worth fitting, gets tables as they are.
+/// Tables are not wrapped if the terminal's width is unknown or too small.
 pub(super) fn terminal_columns() -> Option<u16> {
     Table::new()
         .width()

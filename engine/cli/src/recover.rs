@@ -103,9 +103,10 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     }
     if !others.is_empty() || forced.lacks_members() {
         let names: Vec<_> = others.iter().map(u64::to_string).collect();
-        let mut names = match names.is_empty() {
-            true => String::new(),
-            false => format!("node {}", names.join(", ")),
+        let mut names = if names.is_empty() {
+            String::new()
+        } else {
+            format!("node {}", names.join(", "))
         };
         if forced.lacks_members() {
             names += if names.is_empty() { "" } else { " and " };
@@ -168,25 +169,21 @@ fn explain_files(forced: &ForcedRecovery) -> Vec<String> {
 }
 
 fn explain_missing((database, path): (&str, PathBuf)) -> String {
-    let cause = match path.exists() {
-        true => {
-            "is marked as another database's, such as an earlier or later one of that name, and is \
-             moved to the copies, from where `ringlite restore` can load it. If you have copied \
-             the right file over another one, do not confirm: first start the node once"
-        }
-        false => {
-            "is missing, perhaps because its drop is lost with the log. If the file was removed by \
-             mistake, do not confirm: put it back, and run this command again. After a recovery, \
-             never copy it into the directory, but load it with `ringlite restore`"
-        }
+    let cause = if path.exists() {
+        "is marked as another database's, such as an earlier or later one of that name, and is \
+         moved to the copies, from where `ringlite restore` can load it. If you have copied \
+         the right file over another one, do not confirm: first start the node once"
+    } else {
+        "is missing, perhaps because its drop is lost with the log. If the file was removed by \
+         mistake, do not confirm: put it back, and run this command again. After a recovery, \
+         never copy it into the directory, but load it with `ringlite restore`"
     };
     let path = path.display();
-    let consequence = match database == USERS_DATABASE {
-        true => {
-            " It holds the users: until one is added, authentication is off, and every client \
-             has full access. They cannot be restored from a backup, so add them again."
-        }
-        false => "",
+    let consequence = if database == USERS_DATABASE {
+        " It holds the users: until one is added, authentication is off, and every client \
+         has full access. They cannot be restored from a backup, so add them again."
+    } else {
+        ""
     };
     format!(
         "LOST: database {database:?} will be dropped. Its file {path} {cause}. To load it from a \

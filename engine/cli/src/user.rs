@@ -247,9 +247,10 @@ pub(crate) fn run(args: UserArgs) -> Result<(), FatalError> {
 
 fn list(nodes: &Nodes, json: bool) -> Result<(), FatalError> {
     let users = open(nodes)?.query(LIST, &[])?;
-    let format = match json {
-        true => Format::Json,
-        false => Format::of_stdout(),
+    let format = if json {
+        Format::Json
+    } else {
+        Format::of_stdout()
     };
     let style = Style::from(format);
     let mut printer = ResultPrinter::new(io::stdout().lock(), &style);
@@ -269,9 +270,10 @@ impl NewPassword {
             tell(format_args!("{token}"));
             return Ok(Some(token));
         }
-        match self.password {
-            true => Ok(Some(secrets::ask_twice("the new user")?)),
-            false => Ok(None),
+        if self.password {
+            Ok(Some(secrets::ask_twice("the new user")?))
+        } else {
+            Ok(None)
         }
     }
 }
@@ -459,16 +461,14 @@ fn add(
 ) -> Result<(), FatalError> {
     check_name(name)?;
     let (mut client, is_first) = open_or_create(nodes)?;
-    let words = match is_first {
-        true if !grant
-            .grant
-            .iter()
-            .all(|word| word.eq_ignore_ascii_case(ALL)) =>
-        {
-            return Err("the first user has all permissions: omit --grant".into());
-        }
-        true => vec![ALL.to_owned()],
-        false => grant.grant,
+    let is_all = |word: &String| word.eq_ignore_ascii_case(ALL);
+    if is_first && !grant.grant.iter().all(is_all) {
+        return Err("the first user has all permissions: omit --grant".into());
+    }
+    let words = if is_first {
+        vec![ALL.to_owned()]
+    } else {
+        grant.grant
     };
     let rights = grants(&words, grant.on.as_deref())?;
     let duplicate = || {

@@ -319,7 +319,9 @@ impl Peers {
         let advertised = caller.and_then(|caller| caller.address.as_ref());
         let awaits_join = self.awaits_join(is_member, node.incarnation);
         let address = advertised.filter(|_| !awaits_join).unwrap_or(&node.address);
-        if let Some(caller) = caller.filter(|_| advertised.is_some_and(|it| it != address)) {
+        if let Some(caller) =
+            caller.filter(|_| advertised.is_some_and(|advertised| advertised != address))
+        {
             caller.superseded.raise();
         }
         let mut peers = self.peers.borrow_mut();
@@ -328,9 +330,10 @@ impl Peers {
             let is_added_again = peer.incarnation != 0 && awaits_join;
             peer.incarnation = node.incarnation;
             peer.is_member = is_member;
-            return match is_added_again {
-                true => Some(peer.replace_link(address, self.shard)),
-                false => peer.relink(address, self.shard),
+            return if is_added_again {
+                Some(peer.replace_link(address, self.shard))
+            } else {
+                peer.relink(address, self.shard)
             };
         }
         let address = address.clone();
@@ -414,7 +417,7 @@ impl Peers {
     /// The peers that should get entries as they are logged, instead of their smaller deltas.
     pub fn fast_links(&self) -> BTreeSet<NodeId> {
         let peers = self.peers.borrow();
-        let fast = (peers.iter()).filter(|(_, it)| !self.is_metered.get() && it.link.is_fast());
+        let fast = (peers.iter()).filter(|(_, peer)| !self.is_metered.get() && peer.link.is_fast());
         fast.map(|(id, _)| *id).collect()
     }
 
@@ -444,9 +447,10 @@ impl Peers {
     pub fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
         let target_incarnation = peers.get(&target).map_or(0, |peer| peer.incarnation);
-        let home = match self.identity.is_managed {
-            true => self.last_term.get(),
-            false => self.homes.borrow().get(&target_incarnation).copied(),
+        let home = if self.identity.is_managed {
+            self.last_term.get()
+        } else {
+            self.homes.borrow().get(&target_incarnation).copied()
         };
         Hello {
             version_min: version_at(self.format_level.get()),
@@ -522,9 +526,12 @@ impl Peers {
         let peers = self.peers.borrow();
         let peer = peers.get(&request.sender);
         let known = peer.map_or(0, |peer| peer.incarnation);
-        let is_replaced = peer.is_some_and(|peer| match self.awaits_join(peer.is_member, known) {
-            true => peer.link.peer().address != request.address,
-            false => ![0, request.incarnation].contains(&known),
+        let is_replaced = peer.is_some_and(|peer| {
+            if self.awaits_join(peer.is_member, known) {
+                peer.link.peer().address != request.address
+            } else {
+                ![0, request.incarnation].contains(&known)
+            }
         });
         if !request.has_common_version(response) {
             Verdict::NoCommonVersion

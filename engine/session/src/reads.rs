@@ -202,9 +202,10 @@ impl Session {
 
     /// Whether the result of a statement can depend on the session's state.
     fn needs_session(&self, sql: &str) -> bool {
-        let has_state = match self.shard().leadership().is_serving() {
-            true => self.local.notes.has_state.load(Ordering::Relaxed),
-            false => self.remote.has_state(),
+        let has_state = if self.shard().leadership().is_serving() {
+            self.local.notes.has_state.load(Ordering::Relaxed)
+        } else {
+            self.remote.has_state()
         };
         has_state
             || self.calls.names_temporary_table(sql)

@@ -119,9 +119,10 @@ fn imported(entry: Entry) -> Result<Imported, FatalError> {
             .iter()
             .any(|name| name.eq_ignore_ascii_case("load"))
             && !rights.has(Permissions::OPERATE),
-        name: match is_anybody {
-            true => ANYBODY.to_owned(),
-            false => entry.username,
+        name: if is_anybody {
+            ANYBODY.to_owned()
+        } else {
+            entry.username
         },
         password: password.filter(|password| !is_anybody && !password.is_empty()),
         rights,

@@ -96,7 +96,9 @@ pub(super) fn admit(
 
 fn require_attachable(connection: &SessionConnection, name: &str) -> Result<(), Error> {
     let databases = connection.databases();
-    let same = databases.iter().find(|at| at.database.name() == name);
+    let same = databases
+        .iter()
+        .find(|attached| attached.database.name() == name);
     if let Some(same) = same {
         let schema = same.schema.to_string_lossy();
         return Err(Error::misuse(
@@ -144,8 +146,9 @@ pub(super) fn take_snapshots(connection: &SessionConnection) -> Result<bool, Err
         return Ok(false);
     }
     let databases = connection.databases();
-    let has_snapshot =
-        |at: &SessionDatabase| connection.transaction_state(&at.schema) != ffi::SQLITE_TXN_NONE;
+    let has_snapshot = |database: &SessionDatabase| {
+        connection.transaction_state(&database.schema) != ffi::SQLITE_TXN_NONE
+    };
     if databases.iter().any(has_snapshot) {
         return Ok(false);
     }
@@ -172,13 +175,13 @@ pub(super) fn share_conflicts(connection: &SessionConnection) {
         return;
     }
     let (sqlite, databases) = (connection.sqlite(), connection.databases());
-    let is_outdated = |at: &SessionDatabase| {
-        let held = ringlite_vfs::held_snapshot(sqlite, &at.schema.to_string_lossy());
-        held.is_some_and(|held| held < at.database.commit_point().position)
+    let is_outdated = |attached: &SessionDatabase| {
+        let held = ringlite_vfs::held_snapshot(sqlite, &attached.schema.to_string_lossy());
+        held.is_some_and(|held| held < attached.database.commit_point().position)
     };
     if databases.iter().any(is_outdated) {
-        for at in databases.iter() {
-            ringlite_vfs::outdate_snapshot(sqlite, &at.schema.to_string_lossy());
+        for database in databases.iter() {
+            ringlite_vfs::outdate_snapshot(sqlite, &database.schema.to_string_lossy());
         }
     }
 }
@@ -190,7 +193,11 @@ fn require_plain_schema_name(attach: &str, parameters: &[Value]) -> Result<(), E
     let is_last = |next: &str| next == ";" || next.eq_ignore_ascii_case("KEY");
     let is_blob = |name: &str| matches!(name.as_bytes(), [b'x' | b'X', b'\'', ..]);
     let is_plain = !rest.nth(1).is_some_and(is_blob) && rest.next().is_none_or(is_last);
-    if is_plain && !parameters.iter().any(|at| matches!(at, Value::Blob(_))) {
+    if is_plain
+        && !parameters
+            .iter()
+            .any(|value| matches!(value, Value::Blob(_)))
+    {
         return Ok(());
     }
     let what = "the schema name of an ATTACH must be a name, a string or a TEXT parameter";

@@ -100,9 +100,10 @@ impl SqlSession {
                 attached::take_snapshots(&self.connection)?;
             }
             let stepped = self.step_special(statement, parameters);
-            return match is_outdated_snapshot(&stepped) && self.renew_snapshot()? {
-                true => Ok(None),
-                false => stepped.map(Some).map_err(|error| stop_of(statement, error)),
+            return if is_outdated_snapshot(&stepped) && self.renew_snapshot()? {
+                Ok(None)
+            } else {
+                stepped.map(Some).map_err(|error| stop_of(statement, error))
             };
         }
         let connection = &self.connection;
@@ -171,10 +172,11 @@ impl SqlSession {
         }
         if statement.take_outdated() {
             drop(self.connection.reset(statement));
-            return match self.is_writer {
+            return if self.is_writer {
                 // The retry decides again on which connection it runs.
-                true => Err(Stop::NeedsWriteLock),
-                false => Ok(true),
+                Err(Stop::NeedsWriteLock)
+            } else {
+                Ok(true)
             };
         }
         if is_outdated_snapshot(stepped) {
@@ -312,9 +314,10 @@ fn step_past_drop_count(
 ) -> Result<Step, Error> {
     let step = connection.step_only(statement)?;
     let is_drop = matches!(statement.subject(), Some(Subject::DropTable(_)));
-    match step == Step::Row && is_drop && !statement.explains() {
-        true => connection.step_only(statement),
-        false => Ok(step),
+    if step == Step::Row && is_drop && !statement.explains() {
+        connection.step_only(statement)
+    } else {
+        Ok(step)
     }
 }
 

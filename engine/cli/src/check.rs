@@ -64,15 +64,17 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), FatalError> {
         let directory = args.directory.display();
         format!("a node cannot store its data in {directory}: {error}")
     })?;
-    report(disk).map_err(|error| write_failure(&error).into())
+    let loopback =
+        loopback().map_err(|error| format!("cannot test the loopback interface: {error}"))?;
+    report(disk, loopback).map_err(|error| write_failure(&error).into())
 }
 
 /// Runs the remaining tests, and prints all findings.
-fn report(disk: Finding) -> io::Result<()> {
+fn report(disk: Finding, loopback: Finding) -> io::Result<()> {
     let findings = [
         io_uring(),
         disk,
-        loopback()?,
+        loopback,
         cores_found(),
         idle_cores(),
         priorities(),

@@ -3,6 +3,7 @@
 
 mod history;
 mod lock;
+mod rebuild;
 mod settings;
 mod step;
 mod waiting;
@@ -13,7 +14,7 @@ use sqlx_core::Error;
 use sqlx_core::migrate::{AppliedMigration, MigrateError, Migration};
 
 use self::history::History;
-use self::lock::{Carried, Lock};
+use self::lock::Lock;
 use self::settings::SavedSettings;
 pub(crate) use self::step::Action;
 use self::step::Step;
@@ -138,7 +139,7 @@ impl Run {
             }
         }
         // After a takeover the lock has PRAGMAs, which a third run would miss if it were released.
-        if !had_lock && self.lock.carried() == Carried::default() {
+        if !had_lock && self.lock.carried().is_empty() {
             self.lock.release().await;
         }
         Ok(())
@@ -163,8 +164,12 @@ impl Run {
                 self.await_others(history, waiting).await?;
                 continue;
             }
-            for setting in Vec::from_iter(self.lock.take_inherited().iter()) {
-                self.session.rows(&setting.statement()).await?;
+            if self.lock.has_inheritance() {
+                let reverts = action == Action::Revert;
+                let fingerprint = waiting.retry(|| history.fingerprint(reverts)).await?;
+                for setting in Vec::from_iter(self.lock.inherit(fingerprint).iter()) {
+                    self.session.rows(&setting.statement()).await?;
+                }
             }
             let listed = std::mem::take(&mut self.listed);
             if !listed.is_empty() {

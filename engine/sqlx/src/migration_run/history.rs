@@ -65,6 +65,16 @@ impl<'a> History<'a> {
         applied.collect()
     }
 
+    /// Identifies the table, its applied steps, and the direction in which they are being run.
+    pub(super) async fn fingerprint(self, reverts: bool) -> Result<u32, Error> {
+        let mut hash = crc32fast::Hasher::new_with_initial(reverts.into());
+        hash.update(self.table.as_bytes());
+        for step in self.applied().await? {
+            hash.update(&step.version.to_le_bytes());
+        }
+        Ok(hash.finalize())
+    }
+
     pub(super) async fn first_claim(self) -> Result<Option<Claim>, Error> {
         let columns = format!(
             "version, execution_time > 0 AND unixepoch() - unixepoch(installed_on) < {}",

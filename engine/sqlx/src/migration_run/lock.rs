@@ -25,16 +25,23 @@ const EXPIRY: Duration = Duration::from_secs(10);
 const RELEASE_ATTEMPTS: usize = 3;
 
 /// What the steps of a run leave to later ones. The view has it too, for a run that takes over.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Carried {
     /// Whether the last `PRAGMA foreign_keys` has switched them off, even within a transaction.
     pub(super) keeps_children: bool,
     pub(super) settings: Settings,
+    /// The [fingerprint](super::history::History::fingerprint) after the last of those steps.
+    pub(super) history: u32,
 }
 
 const KEEPS_CHILDREN: &str = "keeps children";
+const HISTORY: &str = "history ";
 
 impl Carried {
+    pub(super) fn is_empty(self) -> bool {
+        !self.keeps_children && self.settings == Settings::NONE
+    }
+
     fn to_comment(self) -> String {
         let pragmas = self
             .settings
@@ -45,13 +52,18 @@ impl Carried {
         } else {
             ""
         };
-        format!("/* {} {keeps} */", String::from_iter(pragmas))
+        let (pragmas, history) = (String::from_iter(pragmas), self.history);
+        format!("/* {pragmas} {keeps} {HISTORY}{history} */")
     }
 
     fn of_view(text: &str) -> Self {
         let mut recorded = RecordedSettings::default();
         recorded.note_success(text.split("/*").nth(1).unwrap_or_default());
+        let history = text
+            .split_once(HISTORY)
+            .and_then(|(_, rest)| rest.split_once(' '));
         Self {
+            history: history.map_or(0, |(number, _)| number.parse().unwrap_or_default()),
             keeps_children: text.contains(KEEPS_CHILDREN),
             settings: *recorded.get(),
         }
@@ -64,8 +76,8 @@ pub(super) struct Lock {
     /// `None` unless it has been acquired.
     renewed: Option<Instant>,
     carried: Carried,
-    /// The settings that came with the lock, until the session gets them.
-    inherited: Settings,
+    /// Whether `carried` is that of an expired lock, and the session does not have it yet.
+    is_inherited: bool,
 }
 
 impl Lock {
@@ -75,7 +87,7 @@ impl Lock {
             owner: random(),
             renewed: None,
             carried: Carried::default(),
-            inherited: Settings::NONE,
+            is_inherited: false,
         }
     }
 
@@ -93,14 +105,24 @@ impl Lock {
         self.carried
     }
 
-    /// The settings that the session needs before its next step.
-    pub(super) fn take_inherited(&mut self) -> Settings {
-        std::mem::take(&mut self.inherited)
+    /// Whether the run has taken over settings, and must call [`Lock::inherit`] before a step.
+    pub(super) fn has_inheritance(&self) -> bool {
+        self.is_inherited && !self.carried.is_empty()
+    }
+
+    /// Returns the settings of the expired lock, if its steps are still the last ones in the history
+    /// with this fingerprint. After a repair by hand, or for another migrator, they do not apply.
+    pub(super) fn inherit(&mut self, history: u32) -> Settings {
+        self.is_inherited = false;
+        if self.carried.history != history {
+            self.carried = Carried::default();
+        }
+        self.carried.settings
     }
 
     /// Stores that in the open transaction.
     pub(super) async fn carry(&mut self, carried: Carried) -> Result<(), Error> {
-        self.carried = carried;
+        (self.carried, self.is_inherited) = (carried, false);
         if self.is_held() {
             self.write().await
         } else {
@@ -122,7 +144,7 @@ impl Lock {
             waiting.pause().await?;
         }
         self.renewed = Some(Instant::now());
-        self.inherited = self.carried.settings;
+        self.is_inherited |= unchanged >= EXPIRY;
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use crate::session::Session;
 pub(super) struct SavedSettings {
     chosen: Settings,
     /// Whether they were enforced, by choice or by default.
-    has_foreign_keys: bool,
+    pub(super) has_foreign_keys: bool,
 }
 
 impl SavedSettings {

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use ringlite_replica::request::{RowLimit, Source, Work};
-use ringlite_sql::settings::Settings;
+use ringlite_sql::settings::{Setting, Settings};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
@@ -15,6 +15,7 @@ use sqlx_core::migrate::{MigrateError, Migration};
 
 use super::history::{History, State};
 use super::lock::{Carried, Lock};
+use super::rebuild::TableDrop;
 use super::settings::{SavedSettings, has_foreign_keys};
 use super::waiting::{Waiting, aborted};
 use crate::plan::{self, Plan, StepKind};
@@ -181,6 +182,10 @@ impl<'a> Step<'a> {
         let carried = Carried {
             keeps_children: self.keeps_children,
             settings: self.lasting_settings().changed_since(self.original),
+            history: self
+                .history
+                .fingerprint(self.action == Action::Revert)
+                .await?,
         };
         self.lock.carry(carried).await?;
         self.commit().await?;
@@ -208,9 +213,10 @@ impl<'a> Step<'a> {
             }
         }
         let failed = |error| MigrateError::ExecuteMigration(error, version);
-        let protects = self
-            .is_unprotected_rebuild(&statement.sql, is_wrapped)
-            .await?;
+        let protects = match TableDrop::at(&plan, place) {
+            Some(drop) => self.prepare_drop(&drop, is_wrapped).await.map_err(failed)?,
+            None => false,
+        };
         if protects {
             self.session.execute("PRAGMA foreign_keys = OFF").await?;
         }
@@ -236,29 +242,27 @@ impl<'a> Step<'a> {
             (true, true) => self.commit().await.map_err(failed)?,
             (true, false) if self.session.in_transaction() => {
                 // After reading the lock, a deferred transaction could conflict with other writers.
+                let suspended = self.suspend_query_only().await?;
                 self.history.take_write_lock().await?;
-                self.enter().await?;
+                self.enter(suspended).await?;
             }
             (true, false) => {}
         }
         Ok(true)
     }
 
-    /// Whether it drops a table, and would delete child rows only because of what the run does:
-    /// switching foreign keys back on after a step, or giving the statement a transaction.
-    async fn is_unprotected_rebuild(&self, sql: &str, is_wrapped: bool) -> Result<bool, Error> {
-        let words = Vec::from_iter(tokens(sql).take_while(|word| *word != ";").take(8));
-        let [verb, kind, .., table] = words[..] else {
-            return Ok(false);
-        };
-        if !is_one_of(verb, &["DROP"]) || !is_one_of(kind, &["TABLE"]) {
-            return Ok(false);
+    /// Returns whether it is part of a rebuild, and needs foreign keys off to keep the child rows.
+    async fn prepare_drop(&self, drop: &TableDrop<'_>, is_wrapped: bool) -> Result<bool, Error> {
+        // SQLite ignores the choices that were made within a transaction.
+        if self.foreign_keys.unwrap_or(self.original.has_foreign_keys) {
+            drop.cascade_if_restored(self.session).await?;
         }
         // Outside a transaction, the node recognises a rebuild by the name of drizzle-kit's copy.
-        let copy = quoted(&format!("__new_{}", unquoted(table)));
+        let copy = quoted(&format!("__new_{}", drop.table));
         let find = format!("PRAGMA table_info({copy})");
         let has_copy = is_wrapped && !self.session.rows(&find).await?.is_empty();
-        Ok((self.keeps_children || has_copy) && has_foreign_keys(self.session).await?)
+        let is_rebuild = self.keeps_children || drop.is_rebuild() || has_copy;
+        Ok(is_rebuild && has_foreign_keys(self.session).await?)
     }
 
     async fn execute(&self, statement: &plan::Step) -> Result<(), Error> {
@@ -302,19 +306,38 @@ impl<'a> Step<'a> {
             true => &format!("SAVEPOINT {SAVEPOINT}"),
             false => "BEGIN IMMEDIATE",
         };
+        let suspended = self.suspend_query_only().await?;
         self.session.execute(sql).await?;
-        self.enter().await
+        self.enter(suspended).await
     }
 
-    /// Prepares a transaction that has just begun.
-    async fn enter(&mut self) -> Result<(), Error> {
+    /// A migration's own `query_only` must not keep the run from taking the write lock.
+    async fn suspend_query_only(&self) -> Result<Option<Setting>, Error> {
+        let current = self.original.then(self.session.settings());
+        let is_query_only = |setting: &Setting| setting.name() == "query_only";
+        let chosen = current
+            .changed_since(self.original)
+            .iter()
+            .find(is_query_only);
+        if chosen.is_some() {
+            self.session.execute("PRAGMA query_only = OFF").await?;
+        }
+        Ok(chosen)
+    }
+
+    /// Prepares a transaction that has just begun, and applies the `suspended` setting again.
+    async fn enter(&mut self, suspended: Option<Setting>) -> Result<(), Error> {
         if self.original.has_lost_default(self.session) {
             // A rebuild keeps its child rows if foreign keys were off earlier in its transaction.
             self.session
                 .execute("PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON")
                 .await?;
         }
-        self.lock.fence().await
+        self.lock.fence().await?;
+        match suspended {
+            Some(setting) => self.session.execute(&setting.statement()).await,
+            None => Ok(()),
+        }
     }
 
     async fn commit(&self) -> Result<(), Error> {

@@ -192,6 +192,92 @@ fn a_run_that_takes_over_while_it_waits_for_a_step_passes_the_pragmas_on() {
 }
 
 #[test]
+fn a_run_that_takes_over_gets_no_pragmas_once_the_history_has_changed() {
+    block_on(async {
+        let pool = RinglitePool::connect(":memory:").await.unwrap();
+        let [off, on] =
+            ["OFF", "ON"].map(|to| format!("{NO_TRANSACTION} PRAGMA foreign_keys = {to}"));
+        let migrator = migrator(&[TABLES, &off, &on, "DELETE FROM parent"]);
+        let (steps, table) = (Vec::from_iter(migrator.iter()), "_sqlx_migrations");
+        let mut stalled = pool.acquire().await.unwrap();
+        stalled.lock().await.unwrap();
+        stalled.ensure_migrations_table(table).await.unwrap();
+        for step in &steps[..2] {
+            stalled.apply(table, step).await.unwrap();
+        }
+        let by_hand = sqlx::query("INSERT INTO _sqlx_migrations VALUES (3, '', 0, 1, ?, 0)");
+        by_hand
+            .bind(&*steps[2].checksum)
+            .execute(&pool)
+            .await
+            .unwrap();
+        migrator.run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 0);
+    });
+}
+
+#[test]
+fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
+    let empty = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);";
+    let copy_back = format!(
+        "CREATE TABLE copy AS SELECT * FROM parent; {empty} INSERT INTO parent SELECT * FROM copy"
+    );
+    let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
+    block_on(async {
+        for (sql, children) in [(REBUILD, 1), (&copy_back, 1), (empty, 0)] {
+            for start in ["", NO_TRANSACTION] {
+                let options = RingliteConnectOptions::new().foreign_keys(true);
+                let pool = RinglitePool::connect_with(options).await.unwrap();
+                let migrator = migrator(&[TABLES, &off, &format!("{start}{sql}")]);
+                migrator.run_to(2, &pool).await.unwrap();
+                migrator.run(&pool).await.unwrap();
+                assert_eq!(count(&pool, "child").await, children, "{start}{sql}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
+    let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
+        CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";
+    let restore = "INSERT INTO child SELECT * FROM saved";
+    let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
+        INSERT INTO other VALUES (1);";
+    block_on(async {
+        for (sql, others) in [
+            (format!("{save} {REBUILD} {restore}"), 0),
+            (
+                format!("PRAGMA foreign_keys = OFF; {save} {REBUILD} {restore}"),
+                0,
+            ),
+            (format!("{NO_TRANSACTION} {save} {REBUILD} {restore}"), 0),
+            // These do not count on the deletion, so all child tables keep their rows.
+            (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
+            (format!("{save} {REBUILD} DELETE FROM child; {restore}"), 1),
+        ] {
+            let pool = single(":memory:").await;
+            migrator(&[TABLES, other, &sql]).run(&pool).await.unwrap();
+            let counts = (count(&pool, "child").await, count(&pool, "other").await);
+            assert_eq!(counts, (1, others), "{sql}");
+        }
+    });
+}
+
+#[test]
+fn query_only_within_a_step_stops_only_the_writes_of_that_step() {
+    let (on, off) = ("PRAGMA query_only = ON;", "PRAGMA query_only = OFF;");
+    block_on(async {
+        let pool = single(":memory:").await;
+        let reads = format!("{NO_TRANSACTION} {on} SELECT 1; BEGIN; SELECT 2; END; {off} {INSERT}");
+        let writes = format!("{NO_TRANSACTION} {on} {INSERT} {off}");
+        let failed = migrator(&[&reads, &writes]).run(&pool).await.unwrap_err();
+        assert!(failed.to_string().contains("readonly"), "{failed}");
+        assert_eq!(count(&pool, "t, _sqlx_migrations").await, 1);
+    });
+}
+
+#[test]
 fn a_failed_run_releases_its_lock_and_repeats_no_committed_part() {
     in_both_modes(async |url| {
         let (pool, other) = (single(url).await, single(url).await);

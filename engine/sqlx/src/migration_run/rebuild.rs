@@ -1,0 +1,194 @@
+//! Recognises the rebuild of a table from the text of a step.
+//!
+//! A rebuild often relies on a `PRAGMA foreign_keys = OFF` in an earlier step. That is lost if the
+//! two steps fall into different runs, so the rebuild itself has to protect the child rows. Other
+//! steps expect SQLite to delete those rows, and put them back from a copy.
+
+use ringlite_replica::request::Work;
+use ringlite_replica::rows::Value;
+use ringlite_syntax::literal::quoted;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use sqlx_core::Error;
+
+use super::settings::has_foreign_keys;
+use crate::plan;
+use crate::session::Session;
+
+const CASCADING_CHILDREN: &str = "SELECT DISTINCT child.name \
+    FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main') AS reference \
+    WHERE child.type = 'table' AND reference.on_delete = 'CASCADE' \
+    AND reference.\"table\" = ?1 COLLATE NOCASE AND child.name <> ?1 COLLATE NOCASE";
+const TRIGGERS: &str =
+    "SELECT name FROM main.sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
+
+/// A `DROP TABLE`, and the other statements of its step.
+pub(super) struct TableDrop<'a> {
+    pub(super) table: String,
+    earlier: &'a [plan::Step],
+    later: &'a [plan::Step],
+}
+
+impl<'a> TableDrop<'a> {
+    /// `None` unless the statement at `place` drops a table.
+    pub(super) fn at(plan: &'a [plan::Step], place: usize) -> Option<Self> {
+        Some(Self {
+            table: dropped_table(&plan[place].sql)?,
+            earlier: &plan[..place],
+            later: &plan[place + 1..],
+        })
+    }
+
+    /// Whether the step gives the table its rows back.
+    pub(super) fn is_rebuild(&self) -> bool {
+        let refills = |sql| renames_to(sql, &self.table) || inserts_copy(sql, &self.table);
+        self.later.iter().any(|statement| refills(&statement.sql))
+    }
+
+    /// If the step restores a child table, deletes the child rows as SQLite's `DROP TABLE` would.
+    /// Keeping them would duplicate them.
+    pub(super) async fn cascade_if_restored(&self, session: &Session) -> Result<(), Error> {
+        if !self.restores_a_child(session).await? {
+            return Ok(());
+        }
+        // The deletion within a DROP does not fire the table's own triggers.
+        for trigger in self.names(session, TRIGGERS).await? {
+            session
+                .execute(&format!("DROP TRIGGER main.{}", quoted(&trigger)))
+                .await?;
+        }
+        let were_on = has_foreign_keys(session).await?;
+        if !were_on {
+            session.execute("PRAGMA foreign_keys = ON").await?;
+        }
+        session
+            .rows(&format!("DELETE FROM main.{}", quoted(&self.table)))
+            .await?;
+        if !were_on {
+            session.execute("PRAGMA foreign_keys = OFF").await?;
+        }
+        Ok(())
+    }
+
+    async fn restores_a_child(&self, session: &Session) -> Result<bool, Error> {
+        // A temporary table of that name is the one that the statement drops.
+        let temporary = format!("PRAGMA temp.table_info({})", quoted(&self.table));
+        if !self.is_rebuild() || !session.rows(&temporary).await?.is_empty() {
+            return Ok(false);
+        }
+        for child in self.names(session, CASCADING_CHILDREN).await? {
+            let is_saved = self
+                .earlier
+                .iter()
+                .any(|statement| saves(&statement.sql, &child));
+            let later = self.later.iter().map(|statement| &*statement.sql);
+            let is_restored = later
+                .take_while(|sql| !clears(sql, &child))
+                .any(|sql| inserts_copy(sql, &child));
+            let any_row = format!("SELECT 1 FROM main.{} LIMIT 1", quoted(&child));
+            if is_saved && is_restored && !session.rows(&any_row).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs a query about the dropped table.
+    async fn names(&self, session: &Session, sql: &str) -> Result<Vec<String>, Error> {
+        let query = Work::query(sql, vec![self.table.clone().into()]);
+        let values = session
+            .run(query)
+            .await?
+            .into_rows()
+            .rows
+            .into_iter()
+            .flatten();
+        Ok(Vec::from_iter(values.filter_map(|value| match value {
+            Value::Text(name) => Some(name),
+            _ => None,
+        })))
+    }
+}
+
+fn dropped_table(sql: &str) -> Option<String> {
+    let [verb, kind, .., table] = words(sql, 8)[..] else {
+        return None;
+    };
+    (is(verb, "DROP") && is(kind, "TABLE")).then(|| unquoted(table).into())
+}
+
+fn renames_to(sql: &str, table: &str) -> bool {
+    let [alter, .., rename, to, name] = words(sql, 9)[..] else {
+        return false;
+    };
+    is(alter, "ALTER") && is(rename, "RENAME") && is(to, "TO") && is(&unquoted(name), table)
+}
+
+/// Whether it inserts the rows of another table.
+fn inserts_copy(sql: &str, table: &str) -> bool {
+    is_one_of(first_keyword(sql), &["INSERT", "REPLACE", "WITH"])
+        && names_after(sql, "INTO", table)
+        && tokens(sql).any(|word| is(word, "FROM"))
+}
+
+/// Whether it copies the table's rows to another one.
+fn saves(sql: &str, table: &str) -> bool {
+    let creates_table = words(sql, 3).iter().any(|word| is(word, "TABLE"));
+    (creates_table || is(first_keyword(sql), "INSERT")) && names_after(sql, "FROM", table)
+}
+
+/// Whether it removes the table's rows, or moves them to another name.
+fn clears(sql: &str, table: &str) -> bool {
+    let verb = first_keyword(sql);
+    let renames = || {
+        words(sql, 9)
+            .windows(2)
+            .any(|two| is(two[0], "RENAME") && is(two[1], "TO"))
+    };
+    dropped_table(sql).is_some_and(|name| is(&name, table))
+        || is(verb, "DELETE") && names_after(sql, "FROM", table)
+        || is(verb, "ALTER") && names_after(sql, "TABLE", table) && renames()
+}
+
+/// Whether the table, with or without a schema, follows the first use of a keyword.
+fn names_after(sql: &str, keyword: &str, table: &str) -> bool {
+    let mut rest = tokens(sql).skip_while(|word| !is(word, keyword)).skip(1);
+    let name = match [rest.next(), rest.next(), rest.next()] {
+        [_, Some("."), name] | [name, ..] => name,
+    };
+    name.is_some_and(|name| is(&unquoted(name), table))
+}
+
+fn is(word: &str, expected: &str) -> bool {
+    word.eq_ignore_ascii_case(expected)
+}
+
+fn words(sql: &str, count_max: usize) -> Vec<&str> {
+    Vec::from_iter(tokens(sql).take_while(|word| *word != ";").take(count_max))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_copy_of_the_rows_refills_a_table() {
+        let table = dropped_table("drop table if exists main.\"My T\";").unwrap();
+        for (sql, expected) in [
+            ("ALTER TABLE main.copy RENAME TO [my t];", true),
+            (
+                "INSERT OR IGNORE INTO main.'My T' (a) SELECT a FROM copy",
+                true,
+            ),
+            ("/* back */ REPLACE INTO `my t` SELECT * FROM copy", true),
+            ("ALTER TABLE other RENAME a TO \"My T\"", false),
+            ("ALTER TABLE \"My T\" RENAME TO other", false),
+            ("CREATE TABLE \"My T\" (a)", false),
+            ("INSERT INTO \"My T\" VALUES (1)", false),
+            ("INSERT INTO other SELECT * FROM \"My T\"", false),
+        ] {
+            let refills = renames_to(sql, &table) || inserts_copy(sql, &table);
+            assert_eq!(refills, expected, "{sql}");
+        }
+    }
+}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Repeats the stored run, and regenerates the manual's figures and charts from it.
 #
-# It takes about 50 minutes after the build. It needs an idle machine, root, a checkout without
+# It takes about two hours after the build. It needs an idle machine, root, a checkout without
 # uncommitted changes, and all the systems that bench/README.md lists under "Installing other
 # systems".
 set -euo pipefail

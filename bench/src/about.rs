@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::machine;
-use crate::plan::Plan;
-use crate::process::first_line;
-use crate::systems::{Kind, Presence};
+use crate::plan::{Part, Plan};
+use crate::process::{find, first_line};
+use crate::systems::{Kind, LOADS_PROGRAM, Presence};
 
 /// What is stated about a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -64,6 +64,14 @@ impl About {
     pub(crate) fn new(plan: &mut Plan, directory: &Path, peers: Option<&Path>) -> Self {
         let mut about = Self::without_systems(directory, plan.length, plan.repetitions);
         plan.retain(|kind| about.take_system(kind, kind.presence(peers)));
+        let is_external = |part: &Part| part.external_workload().is_some();
+        if plan.parts.iter().any(is_external) && find(LOADS_PROGRAM, peers).is_none() {
+            plan.parts.retain(|part| !is_external(part));
+            about.missing.push(Missing {
+                system: "TPC-C and YCSB".to_owned(),
+                why: format!("{LOADS_PROGRAM} is not installed"),
+            });
+        }
         about
     }
 

@@ -150,13 +150,16 @@ pub(crate) enum MeasureError {
     /// The program that drives hiqlite says something else than agreed.
     #[error("the program that drives hiqlite said: {0}")]
     Driver(String),
+    /// The Go program of TPC-C and YCSB has failed, or has found an inconsistency.
+    #[error("ringlite-bench-loads failed: {0}")]
+    External(String),
     /// The processes of the nodes cannot be started, or looked at.
     #[error("the nodes cannot be run: {0}")]
     Processes(std::io::Error),
     /// The namespaces or their links cannot be set up.
-    #[error("cannot set up limited links: {0}")]
+    #[error("cannot set up the network: {0}")]
     Network(String),
-    /// The cause of a situation of `tails` cannot be applied.
+    /// A failure or a situation of `tails` cannot be caused.
     #[error("cannot disturb the cluster: {0}")]
     Disturbance(std::io::Error),
     /// The options are valid individually, but a run is not possible with them.

@@ -2,7 +2,7 @@
 //! the clients of most languages do. (On a ring each answer would interrupt the thread, at the cost
 //! of the node that sends it.)
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -19,10 +19,12 @@ use crate::workload::{ROW_BYTES, Workload};
 /// How long a connection may look for the leader.
 const LEADER_PATIENCE: Duration = Duration::from_secs(10);
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
-/// Writes before the leader is killed, so that all know each other.
-const WRITES_BEFORE_KILL: usize = 100;
+/// Writes before the leader is stopped, so that all nodes are connected.
+pub(crate) const WRITES_BEFORE_FAILOVER: usize = 100;
 /// The same as `LEADER_PAUSE` while it is measured how soon there is one.
 const NEXT_LEADER_PAUSE: Duration = Duration::from_millis(1);
+/// That pause grows to this fraction of the time since the leader was stopped.
+const NEXT_LEADER_RESOLUTION: u32 = 50;
 /// A node may take a request that it cannot serve yet, and keep it.
 const ATTEMPT_PATIENCE: Duration = Duration::from_secs(1);
 /// How long nodes may take to start and to elect their first leader.
@@ -143,40 +145,43 @@ pub(crate) fn run<C: Client>(
     })
 }
 
-/// Writes, has `kill` end the leader, and goes on: how long it takes until a write is acknowledged
-/// again.
+/// Writes, has `stop` kill or freeze the leader, and returns the time until the other nodes
+/// acknowledge a write. Attempts overlap, so that one that waits for a frozen node delays no other.
 pub(crate) fn fail_over<C: Client>(
     addresses: &[SocketAddr],
-    kill: impl FnOnce(SocketAddr),
+    stop: impl FnOnce(SocketAddr) -> std::io::Result<()>,
 ) -> Result<Duration, MeasureError> {
     let insert = || Operation::Insert(vec![0; ROW_BYTES]);
-    smol::block_on(async {
+    let (executor, first) = (LocalExecutor::new(), Rc::new(OnceCell::new()));
+    smol::block_on(executor.run(async {
         let mut client = connect::<C>(addresses, LEADER_PATIENCE).await?;
-        for _ in 0..WRITES_BEFORE_KILL {
+        for _ in 0..WRITES_BEFORE_FAILOVER {
             client.perform(insert()).await?;
         }
-        kill(client.leader());
-        let killed = Instant::now();
-        let attempt = async |address| match C::to_leader_by(address).await? {
-            Some(mut next) => next.perform(insert()).await,
-            None => Err(LoadError::Closed),
-        };
-        while killed.elapsed() < START_PATIENCE {
-            for address in addresses.iter().filter(|node| **node != client.leader()) {
-                let too_late = async {
-                    Timer::after(ATTEMPT_PATIENCE).await;
-                    Err(LoadError::Closed)
+        stop(client.leader()).map_err(MeasureError::Disturbance)?;
+        let stopped = Instant::now();
+        while stopped.elapsed() < START_PATIENCE {
+            for &address in addresses.iter().filter(|node| **node != client.leader()) {
+                let first = Rc::clone(&first);
+                let attempt = async move {
+                    if let Ok(Some(mut next)) = C::to_leader_by(address).await
+                        && next.perform(insert()).await.is_ok()
+                    {
+                        first.get_or_init(|| stopped.elapsed());
+                    }
                 };
-                let written = futures_lite::future::or(attempt(*address), too_late).await;
-                if written.is_ok() {
-                    return Ok(killed.elapsed());
-                }
+                let too_late = async { _ = Timer::after(ATTEMPT_PATIENCE).await };
+                let attempt = futures_lite::future::or(attempt, too_late);
+                executor.spawn(attempt).detach();
             }
-            Timer::after(NEXT_LEADER_PAUSE).await;
+            Timer::after(NEXT_LEADER_PAUSE.max(stopped.elapsed() / NEXT_LEADER_RESOLUTION)).await;
+            if let Some(time) = first.get() {
+                return Ok(*time);
+            }
         }
         let waited = START_PATIENCE;
         Err(LoadError::NoLeader { waited }.into())
-    })
+    }))
 }
 
 /// Does one operation at a time for one connection, without blocking the others of its thread.

@@ -19,13 +19,12 @@ mod links;
 mod load;
 mod machine;
 mod measure;
+mod network;
 mod operation;
 mod options;
 mod outcome;
 mod pace;
-mod pictures;
 mod plan;
-mod plot;
 mod process;
 mod publish;
 mod report;
@@ -36,6 +35,7 @@ mod stages;
 mod stored;
 mod summary;
 mod systems;
+mod tables;
 mod tails;
 mod targets;
 mod threads;
@@ -123,7 +123,9 @@ fn measure(arguments: &Arguments) -> Result<bool, MeasureError> {
         for part in &plan.parts {
             let idle = part.idle.then(|| part.idle_subject().name());
             let loads = part.loads.iter().map(|load| part.subject(load).name());
-            names.extend(idle.into_iter().chain(loads));
+            let outages = part.outages.iter();
+            let outages = outages.map(|outage| part.failover_subject(*outage).name());
+            names.extend(idle.into_iter().chain(loads).chain(outages));
         }
         names.push(String::new());
         // Whoever reads them may have seen enough.
@@ -149,8 +151,7 @@ fn measure(arguments: &Arguments) -> Result<bool, MeasureError> {
         return Ok(true);
     }
     eprintln!("{}", announcement(&plan));
-    let is_embedded = arguments.selection.embedded;
-    let report = Report::new(&arguments.output, about, is_embedded);
+    let report = Report::new(&arguments.output, about);
     let report = report.map_err(MeasureError::Report)?;
     Run::new(&plan, &directory, peers, report).take_all()
 }

@@ -39,6 +39,9 @@ pub(crate) struct Subject {
     /// nodes use the loopback interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) link_mbit: Option<u32>,
+    /// The delay between nodes in each direction, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) delay_us: Option<u32>,
 }
 
 impl Subject {
@@ -50,7 +53,8 @@ impl Subject {
     }
 
     /// A name to choose it by, such as `ringlite/3/tcp/insert-100/64`; behind it the pace, as
-    /// `@5000us` or, in an open loop, `@2000/s`, or the link speed, as `@100Mbit`.
+    /// `@5000us` or, in an open loop, `@2000/s`, the link speed, as `@100Mbit`, or the delay, as
+    /// `+1000us`.
     pub(crate) fn name(&self) -> String {
         let Self {
             system,
@@ -61,6 +65,7 @@ impl Subject {
             pace_us,
             open_loop,
             link_mbit,
+            delay_us,
         } = self;
         let name = format!("{system}/{nodes}/{transport}/{workload}/{connections}");
         let name = match link_mbit {
@@ -68,6 +73,8 @@ impl Subject {
             Some(0) => format!("{name}@unlimited"),
             Some(mbit) => format!("{name}@{mbit}Mbit"),
         };
+        let delay = delay_us.map(|delay| format!("+{delay}us"));
+        let name = name + &delay.unwrap_or_default();
         match (*pace_us > 0.0, open_loop) {
             (false, _) => name,
             (true, false) => format!("{name}@{pace_us:.0}us"),
@@ -103,14 +110,6 @@ impl Subject {
             other => other,
         };
         format!("{name}{nodes}{transport}{more}")
-    }
-
-    /// Whether it is of a system as people know it: no limit, no variant, and no SQLite that may
-    /// lose commits.
-    pub(crate) fn stands_for_system(&self) -> bool {
-        let name = self.system.as_str();
-        let is_variant = self.is_own() && name != "ringlite";
-        self.nodes > 0 && !is_variant && !["sqlite-normal", "replication"].contains(&name)
     }
 
     /// Whether it is of Ringlite, rather than a limit or another system.
@@ -183,7 +182,7 @@ pub(crate) struct Measure {
     /// The CPU time of the leader's process per operation, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader_cpu_us: Option<f64>,
-    /// From the death of the leader until the next write was acknowledged.
+    /// From the kill or freeze of the leader until the next write was acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover_ms: Option<f64>,
     /// The part of a core that each idle node uses, in per cent.
@@ -311,6 +310,7 @@ pub(crate) mod tests {
             pace_us: 0.0,
             open_loop: false,
             link_mbit: None,
+            delay_us: None,
         }
     }
 

@@ -86,7 +86,7 @@ pub(crate) struct Output {
     /// Write one JSON object per measure, to standard output without a FILE, as without a terminal
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub(crate) json: Option<PathBuf>,
-    /// Write a report with plots, one file that opens without a network
+    /// Write the tables as one page that opens without a network
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
     /// Also tell how far the project's own aims are reached
@@ -97,7 +97,7 @@ pub(crate) struct Output {
 /// What is measured.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Selection {
-    /// Measure what the manual publishes, with all other systems, in about 30 minutes
+    /// Measure what the manual publishes, with all other systems, in about 90 minutes
     #[arg(long)]
     pub(crate) full: bool,
     /// Measure what a program gets from a node of its own, beside SQLite and hiqlite in turns with
@@ -117,7 +117,8 @@ pub(crate) struct Selection {
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
     /// These workloads: indexed, insert-100, upsert-1k, read, read-leader, read-local,
-    /// read-follower, mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250
+    /// read-follower, mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250,
+    /// tpcc, ycsb-a, ycsb-b, ycsb-c, ycsb-f
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Option<Vec<Workload>>,
     /// These numbers of connections
@@ -133,12 +134,17 @@ pub(crate) struct Selection {
     #[arg(long, value_name = "MICROS,...", value_delimiter = ',',
           value_parser = clap::value_parser!(u64).range(1..=60_000_000))]
     pub(crate) paces: Option<Vec<u64>>,
-    /// How often each is measured, the systems in turn [default: 1; 3 with
-    /// --embedded or --full, 5 with --targets]
+    /// Delay the packets between nodes by so many microseconds in each direction, and omit the
+    /// systems that run in this process, alone or with TLS (needs root and iproute2)
+    #[arg(long, value_name = "MICROS", conflicts_with_all = ["full", "embedded", "targets", "stages"],
+          value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) delay: Option<u32>,
+    /// How often each is measured, the systems in turn [default: 1; 3 with --embedded, 5 with
+    /// --full or --targets]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) repetitions: Option<usize>,
     /// How long each is measured, after a warm-up [default: 2.5; 1 with --embedded,
-    /// up to 10 with --full]
+    /// up to 15 with --full]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub(crate) seconds: Option<f64>,
     /// Only the measures whose name contains this, such as `3/tcp`
@@ -150,6 +156,7 @@ impl Selection {
     /// Whether a system is wanted: unless told, the peers only in a full run.
     pub(crate) fn wants_system(&self, kind: Kind) -> bool {
         match &self.systems {
+            _ if self.delay.is_some() && !kind.can_be_delayed() => false,
             Some(systems) => systems.iter().any(|system| system == kind.system()),
             None if self.targets => true,
             None if self.full && !self.has_loads() => true,

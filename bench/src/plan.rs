@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use crate::beside_sqlite;
 use crate::full;
 use crate::limits::Limit;
@@ -18,9 +20,11 @@ pub(crate) const PACED: Pace = Pace::Closed(Duration::from_millis(5));
 
 const SECONDS_DEFAULT: f64 = 2.5;
 const SECONDS_EMBEDDED: f64 = 1.0;
-const REPETITIONS_TARGETS: usize = 5;
-/// Of the full and the embedded profile.
-const REPETITIONS_LONG: usize = 3;
+const REPETITIONS_EMBEDDED: usize = 3;
+/// Of the full profile and the targets.
+const REPETITIONS_LONG: usize = 5;
+/// The failovers whose median is one measure of the full profile.
+const FAILOVERS_FULL: usize = 5;
 /// In so many turns the measure of one connection is taken at the most, unless it is one of those
 /// beside SQLite.
 const TURNS_MAX: u32 = 8;
@@ -36,6 +40,14 @@ const START_TIME: Duration = Duration::from_secs(6);
 /// The idle nodes are watched for so long: their CPU time is counted in hundredths of a second.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(3);
 
+/// A way to stop the leader: the name of the measure, and the signal.
+pub(crate) type Outage = (&'static str, Signal);
+
+const OUTAGES: [Outage; 2] = [
+    ("kill-leader", Signal::KILL),
+    ("freeze-leader", Signal::STOP),
+];
+
 /// A system and how it is loaded.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
@@ -44,8 +56,10 @@ pub(crate) struct Part {
     pub(crate) idle: bool,
     /// Of the open loops of a workload, the slower ones come first.
     pub(crate) loads: Vec<Load>,
-    /// Whether its leader is killed in the end.
-    pub(crate) fails_over: bool,
+    /// Each of these happens to a new cluster.
+    pub(crate) outages: Vec<Outage>,
+    /// The delay between its nodes, in microseconds.
+    pub(crate) delay_us: Option<u32>,
 }
 
 impl Part {
@@ -70,20 +84,49 @@ impl Part {
             pace_us: 0.0,
             open_loop: false,
             link_mbit: None,
+            delay_us: self.delay_us,
         }
     }
 
-    /// What the time from the death of its leader until the next commit is called.
-    pub(crate) fn failover_subject(&self) -> Subject {
+    /// What the time from an outage of its leader until the next commit is called.
+    pub(crate) fn failover_subject(&self, (name, _): Outage) -> Subject {
         Subject {
-            workload: "kill-leader".to_owned(),
+            workload: name.to_owned(),
             ..self.idle_subject()
         }
     }
 
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        self.delay_us
+            .map(|delay| Duration::from_micros(delay.into()))
+    }
+
+    /// One of its workloads, if they are those of an external suite.
+    pub(crate) fn external_workload(&self) -> Option<Workload> {
+        let first = self.loads.first().map(|load| load.workload);
+        first.filter(|workload| workload.is_external())
+    }
+
+    /// Gives each external suite a cluster of its own. dqlite copies all its databases for each
+    /// snapshot, so the tables of one suite would slow down the other workloads.
+    fn split_by_suite(mut self) -> Vec<Self> {
+        let mut parts = Vec::new();
+        while let Some(suite) = self.loads.iter().find_map(|load| load.workload.suite()) {
+            let loads = (self.loads).extract_if(.., |load| load.workload.suite() == Some(suite));
+            parts.push(Self {
+                loads: loads.collect(),
+                idle: false,
+                outages: Vec::new(),
+                ..self
+            });
+        }
+        parts.insert(0, self);
+        parts
+    }
+
     /// How many measures it is.
     fn measures(&self) -> usize {
-        self.loads.len() + usize::from(self.idle) + usize::from(self.fails_over)
+        self.loads.len() + usize::from(self.idle) + self.outages.len()
     }
 }
 
@@ -140,8 +183,8 @@ impl Profile {
     fn repetitions(self) -> usize {
         match self {
             Self::Short => 1,
-            Self::Targets => REPETITIONS_TARGETS,
-            Self::Full | Self::Embedded => REPETITIONS_LONG,
+            Self::Embedded => REPETITIONS_EMBEDDED,
+            Self::Full | Self::Targets => REPETITIONS_LONG,
         }
     }
 
@@ -198,7 +241,8 @@ impl Plan {
     /// runs alone. For the targets, all systems alternate. In a full run each system runs alone,
     /// so that no other system's checkpoints or heartbeats fall into its windows.
     pub(crate) fn groups(&self) -> Vec<Vec<&Part>> {
-        if self.profile == Profile::Full {
+        // A thread can be in only one private network.
+        if self.profile == Profile::Full || self.parts.iter().any(|part| part.delay_us.is_some()) {
             return self.parts.iter().map(|part| vec![part]).collect();
         }
         if self.profile == Profile::Targets {
@@ -261,6 +305,15 @@ impl Plan {
         }
     }
 
+    /// How many failovers a measure has at most.
+    pub(crate) fn failovers_max(&self) -> usize {
+        if self.profile == Profile::Full {
+            FAILOVERS_FULL
+        } else {
+            1
+        }
+    }
+
     /// How long that of a reference takes.
     pub(crate) fn reference_length(&self) -> Duration {
         self.length.min(REFERENCE_LENGTH_MAX)
@@ -268,7 +321,8 @@ impl Plan {
 
     /// What the measures of some systems are compared with, besides SQLite.
     pub(crate) fn references(&self, group: &[&Part]) -> Vec<(Limit, Pace)> {
-        if matches!(self.profile, Profile::Embedded | Profile::Full) {
+        let is_delayed = group.iter().any(|part| part.delay_us.is_some());
+        if is_delayed || matches!(self.profile, Profile::Embedded | Profile::Full) {
             return Vec::new();
         }
         let loads = loads_of(group);
@@ -293,7 +347,7 @@ impl Plan {
         let with_warm_up = |length: Duration| length + Window::warm_up(length);
         let part = |part: &Part| {
             let loads = part.loads.iter().map(|load| self.length_of(load));
-            START_TIME
+            START_TIME.mul_f64(1.0 + 2.0 * part.outages.len() as f64)
                 + IDLE_TIME * u32::from(part.idle)
                 + loads.map(with_warm_up).sum::<Duration>()
         };
@@ -319,14 +373,16 @@ fn parts(selection: &Selection) -> Vec<Part> {
         .map(|kind| Part {
             kind,
             idle: is_watched(kind, selection),
-            fails_over: kind.nodes() == 3 && is_watched(kind, selection) && !selection.targets,
+            outages: Vec::from_iter(OUTAGES.into_iter().filter(|_| fails_over(kind, selection))),
+            delay_us: selection.delay,
             loads: loads(kind, selection),
         })
+        .flat_map(Part::split_by_suite)
         .collect();
     for part in &mut parts {
         let whole = part.clone();
         part.idle &= wants(&whole.idle_subject());
-        part.fails_over &= wants(&whole.failover_subject());
+        (part.outages).retain(|outage| wants(&whole.failover_subject(*outage)));
         part.loads.retain(|load| wants(&whole.subject(load)));
     }
     parts.retain(|part| part.measures() > 0);
@@ -350,8 +406,7 @@ fn parts_beside_sqlite(selection: &Selection) -> Vec<Part> {
     chosen.filter(|part| part.measures() > 0).collect()
 }
 
-/// Whether a system is watched while it does nothing, and when its leader dies: not those in this
-/// process, which is busy.
+/// Whether a system is watched while it does nothing: not those in this process, which is busy.
 fn is_watched(kind: Kind, selection: &Selection) -> bool {
     let apart = match kind {
         Kind::Hiqlite => true,
@@ -364,6 +419,13 @@ fn is_watched(kind: Kind, selection: &Selection) -> bool {
         false => kind.nodes() == 3 && !(selection.full && kind.is_variant()),
     };
     apart && chosen && !selection.has_loads()
+}
+
+/// A full run also measures the forms of Ringlite that rqlite and hiqlite are compared with.
+fn fails_over(kind: Kind, selection: &Selection) -> bool {
+    let is_compared = matches!(kind, Kind::OverHttp | Kind::Embedded { nodes: 3 });
+    is_watched(kind, selection) && !selection.targets
+        || is_compared && selection.full && !selection.has_loads()
 }
 
 fn limits(selection: &Selection, parts: &[Part]) -> Vec<(Limit, Pace)> {

@@ -1,4 +1,4 @@
-//! The results: a table for people, one JSON object per line for programs, a page with plots.
+//! The results: a table for people, one JSON object per line for programs, a page.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
@@ -8,13 +8,12 @@ use comfy_table::{CellAlignment, Table, TableComponent, presets};
 use serde::{Deserialize, Serialize};
 
 use crate::about::About;
-use crate::beside_sqlite;
 use crate::html;
-use crate::links;
-use crate::measure::{Figure, Measure};
+use crate::measure::Measure;
 use crate::options::Output;
 use crate::outcome::Outcome;
-use crate::summary::{Summary, said};
+use crate::summary::Summary;
+use crate::tables;
 use crate::targets;
 
 /// A system that could not be measured, or a measure that could not be taken.
@@ -32,8 +31,6 @@ pub(crate) struct Report {
     json: Option<Box<dyn Write>>,
     /// Whether the table goes to standard output, which the JSON leaves free.
     has_table: bool,
-    /// Whether it is the one for programs.
-    is_embedded: bool,
     html: Option<PathBuf>,
     /// Whether it tells how far the aims are reached.
     has_aims: bool,
@@ -50,7 +47,7 @@ struct Opening<'about> {
 
 impl Report {
     /// JSON if it is asked for or standard output is no terminal.
-    pub(crate) fn new(output: &Output, about: About, is_embedded: bool) -> io::Result<Self> {
+    pub(crate) fn new(output: &Output, about: About) -> io::Result<Self> {
         let to_standard_output = match &output.json {
             Some(path) => path == Path::new("-"),
             None => !io::stdout().is_terminal(),
@@ -67,7 +64,6 @@ impl Report {
         let mut report = Self {
             json,
             has_table: !to_standard_output,
-            is_embedded,
             html: output.html.clone(),
             has_aims: output.aims,
             about,
@@ -114,16 +110,12 @@ impl Report {
     pub(crate) fn finish(self) -> io::Result<bool> {
         let summaries = Summary::of_all(&self.measures);
         if self.has_table {
-            let repetitions = self.about.repetitions;
-            let table = match links::Comparison::of(&self.about, &summaries) {
-                Some(comparison) => sectioned_table(&comparison.header, comparison.rows),
-                None if self.is_embedded => beside_sqlite::table(&summaries, repetitions),
-                None => table(&summaries, repetitions),
-            };
-            writeln!(io::stdout(), "{table}")?;
-            let tables = [idle_table(&summaries), failover_table(&summaries)];
-            for table in tables.into_iter().flatten() {
-                writeln!(io::stdout(), "{table}")?;
+            for table in tables::of_run(&self.about, &summaries) {
+                writeln!(
+                    io::stdout(),
+                    "{}",
+                    sectioned_table(&table.header, table.rows)
+                )?;
             }
         }
         let verdicts = match self.has_aims {
@@ -191,95 +183,6 @@ pub(crate) fn sectioned_table(header: &[impl AsRef<str>], rows: Vec<Vec<String>>
     plain_table(&header, rows)
 }
 
-/// What idle nodes use, if any were watched.
-fn idle_table(summaries: &[Summary]) -> Option<Table> {
-    let rows: Vec<Vec<String>> = summaries
-        .iter()
-        .filter_map(|summary| {
-            let cpu = summary.of_nodes(|measure| &measure.cpu_percent)?;
-            let memory = summary.of_nodes(|measure| &measure.resident_mib)?;
-            Some(vec![
-                summary.subject.name(),
-                format!("{:.2}", cpu.median),
-                format!("{:.0}", memory.median),
-            ])
-        })
-        .collect();
-    let header = [
-        "idle, the busiest and the largest node",
-        "% of a core",
-        "MiB",
-    ];
-    (!rows.is_empty()).then(|| plain_table(&header, rows.into_iter()))
-}
-
-/// How soon systems went on without their leader, if one was killed.
-fn failover_table(summaries: &[Summary]) -> Option<Table> {
-    let rows: Vec<Vec<String>> = summaries
-        .iter()
-        .filter_map(|summary| {
-            let time = summary.failover_ms()?;
-            let times = [time.median, time.min, time.max].map(said);
-            Some([vec![summary.subject.name()], times.into()].concat())
-        })
-        .collect();
-    let header = [
-        "from kill -9 of the leader to the next commit",
-        "ms",
-        "min",
-        "max",
-    ];
-    (!rows.is_empty()).then(|| plain_table(&header, rows.into_iter()))
-}
-
-/// The measures, with their medians.
-fn table(summaries: &[Summary], repetitions: usize) -> Table {
-    let header = [
-        "measure",
-        "rate/s",
-        "p50 \u{b5}s",
-        "\u{b1} %",
-        "p90",
-        "p99",
-        "p99.9",
-        "max",
-        "p50 / limit",
-        "disk B/op",
-        "errors",
-    ];
-    let loaded = summaries
-        .iter()
-        .filter(|summary| summary.subject.connections > 0);
-    let rows = loaded.map(|summary| {
-        let median = |figure: Figure| summary.median(figure);
-        let spread = summary.spread(|measure| measure.p50_us);
-        let spread = spread.filter(|_| summary.measures.len() > 1);
-        let disk = summary.of_nodes(|measure| &measure.disk_bytes_per_commit);
-        let latency = |quantile, figure| {
-            let latency = summary.latency(quantile, figure);
-            latency.map_or_else(String::new, |latency| format!("{:.0}", latency.median))
-        };
-        let caveats = summary.caveats(repetitions);
-        let name = [Some(summary.subject.name()), caveats]
-            .into_iter()
-            .flatten();
-        vec![
-            name.collect::<Vec<_>>().join(" "),
-            format!("{:.0}", median(|measure| measure.rate)),
-            format!("{:.1}", median(|measure| measure.p50_us)),
-            spread.map_or_else(String::new, |spread| format!("{:.0}", spread.percent())),
-            format!("{:.1}", median(|measure| measure.p90_us)),
-            latency(0.99, |measure| measure.p99_us),
-            latency(0.999, |measure| measure.p999_us),
-            format!("{:.0}", median(|measure| measure.max_us)),
-            format!("{:.2}", median(Measure::limits)),
-            disk.map_or_else(String::new, |disk| format!("{:.0}", disk.median)),
-            summary.errors().to_string(),
-        ]
-    });
-    plain_table(&header, rows)
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -294,7 +197,6 @@ mod tests {
         let mut report = Report {
             json: None,
             has_table: false,
-            is_embedded: false,
             html: None,
             has_aims: false,
             about: About::default(),

@@ -13,10 +13,10 @@ use crate::load::Load;
 use crate::measure::{Limits, Measure, Subject, micros, round};
 use crate::outcome::Outcome;
 use crate::pace::Pace;
-use crate::plan::{self, IDLE_TIME, Part, Plan};
+use crate::plan::{self, IDLE_TIME, Outage, Part, Plan};
 use crate::report::Report;
 use crate::summary::Spread;
-use crate::systems::{Kind, System};
+use crate::systems::{ExternalLoads, Kind, System};
 use crate::usage::Usage;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -27,6 +27,9 @@ const SATURATED_PART: f64 = 0.9;
 /// For so long a node keeps cores awake behind its last request, which is not to help who comes
 /// next.
 const AWAKE_TIME: Duration = Duration::from_millis(60);
+
+/// A failover is not repeated once its measurements have taken this long in total.
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// A system that runs.
 struct Running<'plan> {
@@ -194,7 +197,10 @@ impl<'run> Run<'run> {
         // The disk has done what the last systems have left it to do.
         rustix::fs::sync();
         let mut running = Vec::new();
-        for part in group {
+        for part in group
+            .iter()
+            .filter(|part| part.idle || !part.loads.is_empty())
+        {
             match self.start(part) {
                 Ok(started) => running.push(started),
                 Err(error) => {
@@ -212,9 +218,15 @@ impl<'run> Run<'run> {
         for load in plan::loads_of(group) {
             self.take_load(load, &mut running, &mut references)?;
         }
-        for running in &mut running {
-            if running.part.fails_over {
-                self.take_failover(running.part.failover_subject(), &mut *running.system)?;
+        for mut running in running {
+            running.system.check()?;
+        }
+        for part in group {
+            for outage in &part.outages {
+                if let Err(error) = self.take_failover(part, *outage) {
+                    let name = part.failover_subject(*outage).name();
+                    self.told(|report| report.fail(name, &error))?;
+                }
             }
         }
         Ok(())
@@ -225,7 +237,12 @@ impl<'run> Run<'run> {
         let name = format!("{}/{}", part.kind.system(), part.kind.nodes());
         self.progress.set_message(format!("{name}: starting"));
         let directory = self.directory.new_part().map_err(MeasureError::Directory)?;
-        let mut system = part.kind.start(directory.path(), self.peers)?;
+        let mut system = part
+            .kind
+            .start(directory.path(), self.peers, part.delay())?;
+        if let Some(workload) = part.external_workload() {
+            system = Box::new(ExternalLoads::new(system, part.kind, workload, self.peers));
+        }
         if part.idle {
             let subject = part.idle_subject();
             self.progress.set_message(subject.name());
@@ -238,7 +255,7 @@ impl<'run> Run<'run> {
             };
             self.add(measure, &Outcome::new())?;
         }
-        if !part.loads.is_empty() || part.fails_over {
+        if !part.loads.is_empty() {
             self.progress.set_message(format!("{name}: making tables"));
             let workloads: Vec<_> = part.loads.iter().map(|load| load.workload).collect();
             system.prepare(&workloads)?;
@@ -353,17 +370,24 @@ impl<'run> Run<'run> {
         self.add(measure, outcome)
     }
 
-    /// Kills the leader of a system, which ends its measures.
-    fn take_failover(
-        &mut self,
-        subject: Subject,
-        system: &mut dyn System,
-    ) -> Result<(), MeasureError> {
+    /// Stops the leaders of new clusters, and takes the median of their failovers. The short ones
+    /// vary most, and are repeated most often.
+    fn take_failover(&mut self, part: &Part, outage: Outage) -> Result<(), MeasureError> {
+        let subject = part.failover_subject(outage);
         self.progress.set_message(subject.name());
-        let Some(time) = system.fail_over()? else {
-            self.progress.inc(1);
-            return Ok(());
-        };
+        let mut times = Vec::new();
+        while times.len() < self.plan.failovers_max()
+            && times.iter().sum::<Duration>() < FAILOVER_TIME_MAX
+        {
+            let directory = self.directory.new_part().map_err(MeasureError::Directory)?;
+            let kind = part.kind.for_failover();
+            let mut system = kind.start(directory.path(), self.peers, part.delay())?;
+            system.prepare(&[])?;
+            std::thread::sleep(SETTLE_TIME);
+            times.push(system.fail_over(outage.1)?);
+        }
+        times.sort();
+        let time = times[times.len() / 2];
         let measure = Measure {
             quantiles_us: Vec::new(),
             failover_ms: Some(round(time.as_secs_f64() * 1e3)),

@@ -39,7 +39,7 @@ pub(crate) fn print(
         }
         for pace in selection.chosen_paces() {
             let part = directory.new_part().map_err(MeasureError::Directory)?;
-            let mut system = kind.start(part.path(), None)?;
+            let mut system = kind.start(part.path(), None, None)?;
             system.prepare(&[Workload::Insert])?;
             let load = Load {
                 workload: Workload::Insert,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::measure::{Figure, Measure, Subject, round};
+use crate::measure::{Figure, Measure, Subject};
 use crate::outcome::UNSENT;
 
 /// If more than this part of the requests failed, the other figures are only those of the rest.
@@ -134,7 +134,7 @@ impl Summary {
         Spread::of(self.measures.iter().filter_map(largest))
     }
 
-    /// From the death of the leader until the next write was acknowledged.
+    /// From the kill or freeze of the leader until the next write was acknowledged.
     pub(crate) fn failover_ms(&self) -> Option<Spread> {
         Spread::of(
             self.measures
@@ -171,22 +171,6 @@ impl Summary {
         let failed = (failed > FAILED_PART_MAX).then(|| format!("{:.0} % failed", 100.0 * failed));
         let caveats: Vec<String> = fewer.into_iter().chain(failed).collect();
         (!caveats.is_empty()).then(|| format!("({})", caveats.join(", ")))
-    }
-
-    /// The median of each quantile that can be told, as pairs of both.
-    pub(crate) fn quantiles(&self) -> Vec<(f64, f64)> {
-        let Some(first) = self.measures.first() else {
-            return Vec::new();
-        };
-        (0..first.quantiles_us.len())
-            .filter(|index| self.tells(first.quantiles_us[*index].0))
-            .filter_map(|index| {
-                let of = |measure: &Measure| measure.quantiles_us.get(index).copied();
-                let latencies = self.measures.iter().filter_map(of);
-                let median = Spread::of(latencies.map(|(_, latency)| latency))?.median;
-                Some((first.quantiles_us[index].0, round(median)))
-            })
-            .collect()
     }
 }
 
@@ -280,7 +264,5 @@ mod tests {
         assert_eq!(summaries.len(), 2);
         assert_eq!(summaries[0].measures.len(), 2);
         assert_eq!(summaries[0].median(|measure| measure.p50_us), 2.0);
-        let quantiles = summaries[0].quantiles();
-        assert_eq!(quantiles.last(), Some(&(0.9999, 2.0)));
     }
 }

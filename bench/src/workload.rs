@@ -81,11 +81,21 @@ pub(crate) enum Workload {
     Update { rows: i64 },
     /// Increments an integer in the first [`UPDATED_ROWS`] rows of that table, with one statement.
     UpdateMany,
+    /// go-tpc's TPC-C.
+    Tpcc,
+    /// YCSB's half reads and half updates.
+    YcsbA,
+    /// YCSB's 95 % reads.
+    YcsbB,
+    /// YCSB's reads only.
+    YcsbC,
+    /// YCSB's half reads and half read-modify-writes.
+    YcsbF,
 }
 
 impl Workload {
-    /// The workloads that [`Operation::preparation`] can prepare.
-    pub(crate) const ALL: [Self; 13] = [
+    /// The workloads that `--workloads` accepts.
+    pub(crate) const ALL: [Self; 18] = [
         Self::Indexed,
         Self::Insert,
         Self::Upsert,
@@ -99,6 +109,11 @@ impl Workload {
         Self::ReadsAndWrites,
         Self::NewOrder,
         Self::Bulk,
+        Self::Tpcc,
+        Self::YcsbA,
+        Self::YcsbB,
+        Self::YcsbC,
+        Self::YcsbF,
     ];
 
     /// The workloads that run on the tables of [`Operation::application_preparation`].
@@ -130,6 +145,11 @@ impl Workload {
             Self::Indexed => "indexed",
             Self::Update { .. } => "update",
             Self::UpdateMany => "update-many",
+            Self::Tpcc => "tpcc",
+            Self::YcsbA => "ycsb-a",
+            Self::YcsbB => "ycsb-b",
+            Self::YcsbC => "ycsb-c",
+            Self::YcsbF => "ycsb-f",
         }
     }
 
@@ -152,19 +172,24 @@ impl Workload {
             Self::Indexed => "Insert, text key and two indexes",
             Self::Update { .. } => "Update of one integer",
             Self::UpdateMany => "Update of 10,000 rows",
+            Self::Tpcc => "TPC-C-derived",
+            Self::YcsbA => "YCSB A",
+            Self::YcsbB => "YCSB B",
+            Self::YcsbC => "YCSB C",
+            Self::YcsbF => "YCSB F",
         }
     }
 
     /// Whether its typical operation writes nothing, so that the disk is no limit of it.
     pub(crate) fn mostly_reads(self) -> bool {
-        self.only_reads() || self == Self::MostlyRead
+        self.only_reads() || matches!(self, Self::MostlyRead | Self::YcsbB)
     }
 
     /// Whether all its operations read.
     pub(crate) fn only_reads(self) -> bool {
         matches!(
             self,
-            Self::Read | Self::ReadLeader | Self::ReadLocal | Self::ReadFollower
+            Self::Read | Self::ReadLeader | Self::ReadLocal | Self::ReadFollower | Self::YcsbC
         )
     }
 
@@ -175,6 +200,20 @@ impl Workload {
             self,
             Self::ReadLeader | Self::ReadLocal | Self::ReadsAndWrites
         )
+    }
+
+    /// The suite of others that defines it. The workloads of one suite share their tables.
+    pub(crate) fn suite(self) -> Option<&'static str> {
+        match self {
+            Self::Tpcc => Some("TPC-C"),
+            Self::YcsbA | Self::YcsbB | Self::YcsbC | Self::YcsbF => Some("YCSB"),
+            _ => None,
+        }
+    }
+
+    /// Whether `ringlite-bench-loads` generates it, instead of [`Operations`].
+    pub(crate) fn is_external(self) -> bool {
+        self.suite().is_some()
     }
 
     /// The one of this name.
@@ -244,6 +283,13 @@ impl Operations {
             | Workload::ReadFollower => 100,
             Workload::MostlyRead => 95,
             Workload::HalfRead => 50,
+            Workload::Tpcc
+            | Workload::YcsbA
+            | Workload::YcsbB
+            | Workload::YcsbC
+            | Workload::YcsbF => {
+                unreachable!("another program generates {:?}", self.workload)
+            }
         };
         if self.below(100) < read_percent {
             Operation::Read(self.below(KEYS))
@@ -334,7 +380,7 @@ mod tests {
 
     #[test]
     fn a_workload_is_found_by_its_name() {
-        for workload in Workload::ALL {
+        for workload in Workload::ALL.into_iter().filter(|one| !one.is_external()) {
             assert_eq!(Workload::named(workload.name()), Some(workload));
         }
         assert_eq!(Workload::named("insert"), None);

@@ -128,6 +128,24 @@ fn links_are_limited_and_an_interrupt_removes_everything() {
 }
 
 #[test]
+fn a_delay_between_the_nodes_lengthens_each_commit() {
+    machine::require_programs(&["ip"]);
+    let directory = tempfile::tempdir_in(".").unwrap();
+    let options =
+        "--systems ringlite --workloads insert-100 --only ringlite --delay 20000 --seconds 1";
+    let mut command = bench(directory.path(), options);
+    let run = command
+        .env("RINGLITE_ELECTION_TIMEOUT", "3s")
+        .output()
+        .unwrap();
+    assert!(run.status.success(), "{run:?}");
+    let output = String::from_utf8_lossy(&run.stdout);
+    let measure: Value = output.lines().last().unwrap().parse().unwrap();
+    assert_eq!(measure["delay_us"], 20_000, "{measure}");
+    assert!(measure["p50_us"].as_f64() >= Some(40_000.0), "{measure}");
+}
+
+#[test]
 fn missing_iproute2_is_reported_before_results_are_overwritten() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = bench(directory.path(), "links --json run.json");

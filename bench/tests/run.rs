@@ -67,7 +67,7 @@ fn systems_are_measured_and_nothing_is_left() {
         }
     }
     let page = std::fs::read_to_string(directory.path().join("run.html")).unwrap();
-    assert!(page.contains("<svg") && page.contains("ringlite/3/tcp/ten-rows/2@20000us"));
+    assert!(page.contains("ringlite/3/tcp/ten-rows/2@20000us"));
     let left: Vec<_> = directory.path().read_dir().unwrap().collect();
     assert_eq!(left.len(), 1, "{left:?}");
     // The stored run gives the same page.
@@ -91,9 +91,9 @@ fn a_node_in_the_program_is_measured_beside_sqlite() {
     assert!(!words.contains("(aim "), "{words}");
     let table = String::from_utf8_lossy(&run.stdout);
     for row in [
-        "10 reads and 10 writes",
-        "SQLite alone ",
-        "Ringlite, 1 node, embedded ",
+        "\u{d7} SQLite",
+        "sqlite-full/1/embedded/ten-reads-writes/16 ",
+        "ringlite/1/embedded/ten-reads-writes/16 ",
     ] {
         assert!(table.contains(row), "{row}: {table}");
     }
@@ -110,7 +110,7 @@ fn a_node_in_the_program_is_measured_beside_sqlite() {
         "{own:?}"
     );
     let page = std::fs::read_to_string(directory.path().join("run.html")).unwrap();
-    assert!(page.contains("class=\"bars\"") && page.contains("beside SQLite"));
+    assert!(page.contains("\u{d7} SQLite"));
 }
 
 #[test]
@@ -130,6 +130,28 @@ fn a_shared_handle_is_measured_at_the_leader_and_at_a_follower() {
             assert_eq!(measure["errors"], 0, "{measure}: {words}");
             assert!(measure["leader_cpu_us"].is_number(), "{measure}");
         }
+    }
+}
+
+#[test]
+fn a_killed_and_a_frozen_leader_are_measured_through_each_interface() {
+    let directory = tempfile::tempdir_in(".").unwrap();
+    let options = "--full --systems ringlite,ringlite-http --only=-leader --repetitions 1";
+    let run = bench(directory.path(), options);
+    assert!(run.status.success(), "{run:?}");
+    let objects = objects(&run.stdout);
+    for (system, transport) in [
+        ("ringlite", "tcp"),
+        ("ringlite", "embedded"),
+        ("ringlite-http", "http"),
+    ] {
+        let [killed, frozen] = of(&objects, system, transport, 3)[..] else {
+            panic!("{system}/{transport}: {objects:?}");
+        };
+        assert_eq!(killed["workload"], "kill-leader");
+        assert!(killed["failover_ms"].is_number(), "{killed}");
+        // A frozen leader is replaced only after the election timeout.
+        assert!(frozen["failover_ms"].as_f64() > Some(2000.0), "{frozen}");
     }
 }
 

@@ -120,6 +120,7 @@ impl Limit {
             pace_us: 0.0,
             open_loop: false,
             link_mbit: None,
+            delay_us: None,
         }
         .at(pace)
     }

@@ -5,6 +5,7 @@ use crate::about::About;
 use crate::html::grouped;
 use crate::measure::{Measure, Subject};
 use crate::summary::{Spread, Summary, said};
+use crate::tables::Table;
 
 /// A figure, or `None` where it is not reported.
 type Figure = fn(&Measure) -> Option<f64>;
@@ -22,51 +23,47 @@ const SECTIONS: [(&str, Figure); 4] = [
     }),
 ];
 
-/// The cells of the table. A row with a single cell is a heading.
-pub(crate) struct Comparison {
-    pub(crate) header: Vec<String>,
-    pub(crate) rows: Vec<Vec<String>>,
-}
-
-impl Comparison {
-    /// `None` unless this is a run over limited links. The first system is the one under test.
-    pub(crate) fn of(about: &About, summaries: &[Summary]) -> Option<Self> {
-        let mut cases: Vec<_> = summaries
-            .iter()
-            .filter_map(|one| case(&one.subject))
-            .collect();
-        cases.sort_by_key(|&(workload, connections, mbit)| {
-            (
-                workload != "indexed",
-                workload,
-                connections,
-                link_order(mbit),
-            )
-        });
-        cases.dedup();
-        let (own, others) = about.systems.split_first().filter(|_| !cases.is_empty())?;
-        let mut header = vec![String::new(), own.label().to_owned()];
-        for other in others {
-            header.extend([other.label().to_owned(), "ratio".to_owned()]);
-        }
-        let mut rows = Vec::new();
-        for (heading, figure) in SECTIONS {
-            let start = rows.len();
-            for &wanted in &cases {
-                let cells = about.systems.iter().map(|system| {
-                    let summary = summaries.iter().find(|one| {
-                        one.subject.system == system.system && case(&one.subject) == Some(wanted)
-                    });
-                    Cell::of(summary?, figure, about.repetitions)
-                });
-                rows.extend(row(wanted, &cells.collect::<Vec<_>>()));
-            }
-            if rows.len() > start {
-                rows.insert(start, vec![heading.to_owned()]);
-            }
-        }
-        Some(Self { header, rows })
+/// `None` unless this is a run over limited links. The first system is the one under test.
+pub(crate) fn comparison(about: &About, summaries: &[Summary]) -> Option<Table> {
+    let mut cases: Vec<_> = summaries
+        .iter()
+        .filter_map(|one| case(&one.subject))
+        .collect();
+    cases.sort_by_key(|&(workload, connections, mbit)| {
+        (
+            workload != "indexed",
+            workload,
+            connections,
+            link_order(mbit),
+        )
+    });
+    cases.dedup();
+    let (own, others) = about.systems.split_first().filter(|_| !cases.is_empty())?;
+    let mut header = vec![String::new(), own.label().to_owned()];
+    for other in others {
+        header.extend([other.label().to_owned(), "ratio".to_owned()]);
     }
+    let mut rows = Vec::new();
+    for (heading, figure) in SECTIONS {
+        let start = rows.len();
+        for &wanted in &cases {
+            let cells = about.systems.iter().map(|system| {
+                let summary = summaries.iter().find(|one| {
+                    one.subject.system == system.system && case(&one.subject) == Some(wanted)
+                });
+                Cell::of(summary?, figure, about.repetitions)
+            });
+            rows.extend(row(wanted, &cells.collect::<Vec<_>>()));
+        }
+        if rows.len() > start {
+            rows.insert(start, vec![heading.to_owned()]);
+        }
+    }
+    Some(Table {
+        title: "Limited links",
+        header,
+        rows,
+    })
 }
 
 fn case(subject: &Subject) -> Option<(&str, usize, u32)> {

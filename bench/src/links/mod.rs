@@ -2,19 +2,18 @@
 
 mod chart;
 mod comparison;
-pub(crate) mod network;
 mod options;
 
 use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use self::network::Network;
 use self::options::Case;
 use crate::about::About;
 use crate::directory::RunDirectory;
 use crate::error::MeasureError;
 use crate::measure::{Limits, Measure};
+use crate::network::Network;
 use crate::operation::Operation;
 use crate::options::Output;
 use crate::pace::Window;
@@ -23,7 +22,7 @@ use crate::summary::Summary;
 use crate::systems::{LinkedCluster, Server};
 
 pub(crate) use chart::chart;
-pub(crate) use comparison::Comparison;
+pub(crate) use comparison::comparison;
 pub(crate) use options::LinkOptions;
 
 /// Measures the selected cases. Returns whether all succeeded.
@@ -48,7 +47,7 @@ pub(crate) fn run(options: &LinkOptions) -> Result<bool, MeasureError> {
         return Err(no_chart());
     }
     // A missing prerequisite is reported before the output files are overwritten.
-    Network::new(1)?.limit(1)?;
+    Network::new(1, None)?.limit(1)?;
     let directory = RunDirectory::new(&options.dir).map_err(MeasureError::Directory)?;
     let length = Duration::from_secs_f64(options.seconds);
     let mut about = About::without_systems(&directory.path(), length, options.repetitions);
@@ -67,7 +66,7 @@ pub(crate) fn run(options: &LinkOptions) -> Result<bool, MeasureError> {
     let mut run = Run {
         directory,
         rows: options.rows,
-        report: Report::new(&output, about, false).map_err(MeasureError::Report)?,
+        report: Report::new(&output, about).map_err(MeasureError::Report)?,
     };
     let (disk, timed): (Vec<Case>, Vec<Case>) = cases.iter().partition(|case| case.counts_disk);
     for repetition in 1..=options.repetitions {
@@ -194,7 +193,7 @@ fn link_label(mbit: u32) -> String {
 }
 
 /// A number of clients in tables and charts.
-fn clients_label(connections: usize) -> String {
+pub(crate) fn clients_label(connections: usize) -> String {
     match connections {
         1 => "1 client".to_owned(),
         _ => format!("{connections} clients"),

@@ -96,6 +96,7 @@ impl Case {
             pace_us: 0.0,
             open_loop: false,
             link_mbit: Some(self.mbit),
+            delay_us: None,
         }
     }
 

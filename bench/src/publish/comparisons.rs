@@ -64,7 +64,7 @@ pub(super) const RIVALS: [Rival; 5] = [
 const LOSS_BELOW: f64 = 0.95;
 
 /// The loads and metrics that are searched for losses.
-const LOADS: [(&str, &str, &[Metric]); 9] = [
+const LOADS: [(&str, &str, &[Metric]); 10] = [
     (
         "indexed/1",
         "indexed inserts, one client",
@@ -85,6 +85,7 @@ const LOADS: [(&str, &str, &[Metric]); 9] = [
     ("read/1", "reads, one client", &[P50]),
     ("read/64", "reads, 64 clients", &[Throughput]),
     ("kill-leader/0", "leader killed", &[Failover]),
+    ("freeze-leader/0", "leader frozen", &[Failover]),
     ("idle/0", "idle node", &[Memory]),
 ];
 
@@ -102,13 +103,19 @@ impl Rival {
 
     /// Ringlite's figure and the rival's, if both exist.
     fn figures(&self, run: &PublishedRun, load: &str, metric: Metric) -> Option<[Figure; 2]> {
-        // An embedded load would end with its leader, so that is measured at separate nodes.
+        // The process of an embedded node also generates the load.
         let own = match metric {
-            Failover | Memory => TCP,
+            Memory => TCP,
             _ => self.own,
         };
-        let find = |system| run.find(&format!("{system}/{load}"), metric);
-        Some([find(own)?, find(self.other)?])
+        let other = match metric {
+            Throughput => run.best_instead_of(&format!("{}/{load}", self.other)),
+            _ => format!("{}/{load}", self.other),
+        };
+        Some([
+            run.find(&format!("{own}/{load}"), metric)?,
+            run.find(&other, metric)?,
+        ])
     }
 
     fn inserts(
@@ -117,8 +124,15 @@ impl Rival {
         clients: usize,
         metric: Metric,
     ) -> Result<[Figure; 2], String> {
-        let figure = |system| run.figure(&format!("{system}/{}/{clients}", self.workload), metric);
-        Ok([figure(self.own)?, figure(self.other)?])
+        let name = |system| format!("{system}/{}/{clients}", self.workload);
+        let other = match metric {
+            Throughput => run.best_instead_of(&name(self.other)),
+            _ => name(self.other),
+        };
+        Ok([
+            run.figure(&name(self.own), metric)?,
+            run.figure(&other, metric)?,
+        ])
     }
 }
 
@@ -133,10 +147,12 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
             let [own, other] = figures?;
             row.push(advantage(&own, &other)?);
         }
-        row.push(match rival.figures(run, "kill-leader/0", Failover) {
-            Some([own, other]) => advantage(&own, &other)?,
-            None => "\u{2013}".to_owned(),
-        });
+        for outage in ["kill-leader/0", "freeze-leader/0"] {
+            row.push(match rival.figures(run, outage, Failover) {
+                Some([own, other]) => advantage(&own, &other)?,
+                None => "\u{2013}".to_owned(),
+            });
+        }
         rows.push(row);
     }
     let header = [
@@ -144,7 +160,8 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
         "throughput, 64 clients",
         "median latency, one client",
         "p99 latency, one client",
-        "failover time",
+        "failover, leader killed",
+        "failover, leader frozen",
     ];
     let text = |name: &str, metric| {
         run.figure(&format!("{TCP}/{name}"), metric)

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::figure::{Figure, Unit};
 use crate::about::About;
-use crate::measure::{self, Measure};
+use crate::measure::{self, Measure, Subject};
 use crate::stored::StoredRun;
 use crate::summary::{Series, Summary};
 use crate::tails::{Figures, Record};
@@ -112,6 +112,25 @@ impl PublishedRun {
     /// A measurement of `--full` or `links`, by its name.
     pub(super) fn summary(&self, name: &str) -> Option<&Summary> {
         Summary::named(&self.full, name).or_else(|| Summary::named(&self.links, name))
+    }
+
+    /// The name of this measurement. If many of its attempts failed, as they do in a system that
+    /// rejects concurrent writers, it is that of the system's fastest number of clients.
+    pub(super) fn best_instead_of(&self, name: &str) -> String {
+        let Some(failing) = self.summary(name).filter(|summary| summary.is_failing()) else {
+            return name.to_owned();
+        };
+        let alternatives = self.full.iter().filter(|summary| {
+            let connections = failing.subject.connections;
+            failing.subject
+                == Subject {
+                    connections,
+                    ..summary.subject.clone()
+                }
+        });
+        let rate = |summary: &Summary| summary.median(|measure| measure.rate);
+        let best = alternatives.max_by(|a, b| rate(a).total_cmp(&rate(b)));
+        best.unwrap_or(failing).subject.name()
     }
 
     /// `None` without the measurement, or without enough requests for the quantile.

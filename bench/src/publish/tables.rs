@@ -6,6 +6,7 @@ use super::run::Metric::{
     self, DiskBytes, Failover, Memory, NetworkBytes, P50, P99, P999, Throughput,
 };
 use super::run::{PublishedRun, TailMetric};
+use crate::links::clients_label;
 use crate::targets;
 
 /// The cases of `links` that are published.
@@ -113,6 +114,7 @@ pub(super) fn failover(run: &PublishedRun) -> Result<String, String> {
             "kill-leader/0",
             Failover,
         ),
+        ("from SIGSTOP", "freeze-leader/0", Failover),
         ("memory of an idle node", "idle/0", Memory),
     ];
     by_system(run, &compared_systems(), &columns)
@@ -155,7 +157,8 @@ fn by_system(
     }
 }
 
-/// A throughput has its range, and the share of failed requests if that is large.
+/// A throughput has its range, and the share of failed requests if that is large. Then it also
+/// has the best rate with any number of clients.
 fn cell(run: &PublishedRun, name: &str, metric: Metric) -> String {
     let Some(figure) = run.find(name, metric) else {
         return "\u{2013}".to_owned();
@@ -165,7 +168,19 @@ fn cell(run: &PublishedRun, name: &str, metric: Metric) -> String {
         run.summary(name)
             .and_then(|it| it.caveats(run.about.repetitions)),
     ) {
-        (Throughput, Some(caveats)) => format!("{} {caveats}", figure.text()),
+        (Throughput, Some(caveats)) => {
+            let best = run.summary(&run.best_instead_of(name));
+            let best = best
+                .filter(|best| best.subject.name() != name)
+                .and_then(|best| {
+                    let rate = run.find(&best.subject.name(), metric)?.text();
+                    Some(format!(
+                        "; {rate} with {}",
+                        clients_label(best.subject.connections)
+                    ))
+                });
+            format!("{} {caveats}{}", figure.text(), best.unwrap_or_default())
+        }
         (Throughput | Failover, _) => figure.text_with_range(),
         _ => figure.text(),
     }

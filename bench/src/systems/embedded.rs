@@ -6,9 +6,10 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use ringlite::{Client, Database, Node, ReadLevel, Row, StageTimes, Statements as _, Value};
+use rustix::process::Signal;
 
 use crate::error::MeasureError;
-use crate::load::{Caller, Load, gather};
+use crate::load::{Caller, Load, WRITES_BEFORE_FAILOVER, gather};
 use crate::operation::{DATABASE, Operation, READ, Statement};
 use crate::outcome::{Failure, Outcome};
 use crate::pace::Window;
@@ -17,7 +18,7 @@ use crate::requests::Requests;
 use crate::systems::remote::free_addresses;
 use crate::systems::{Kind, System, served};
 use crate::threads::{self, Call};
-use crate::workload::Workload;
+use crate::workload::{ROW_BYTES, Workload};
 
 /// Threads that the asynchronous callers are spread over.
 const THREADS: usize = 2;
@@ -164,6 +165,21 @@ impl System for Embedded {
             lead(&self.node)?;
         }
         Ok(Some(self.processes()[0]))
+    }
+
+    fn fail_over(&mut self, signal: Signal) -> Result<Duration, MeasureError> {
+        assert_ne!(self.id, 1, "the leader is another process");
+        let mut thread = self.thread(Workload::Insert)?;
+        let mut insert = || thread.call(Operation::Insert(vec![0; ROW_BYTES]));
+        for _ in 0..WRITES_BEFORE_FAILOVER {
+            insert().map_err(MeasureError::Prepare)?;
+        }
+        lead(&self.node)?;
+        (self.others[0].signal(signal)).map_err(MeasureError::Disturbance)?;
+        let stopped = Instant::now();
+        // The handle itself finds the next leader.
+        insert().map_err(MeasureError::Prepare)?;
+        Ok(stopped.elapsed())
     }
 
     fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {

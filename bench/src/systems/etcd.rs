@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prost::Message;
 
-use crate::error::{LoadError, MeasureError};
+use crate::error::LoadError;
 use crate::load::Client;
 use crate::operation::Operation;
 use crate::systems::grpc::Grpc;
-use crate::systems::remote::{Remote, Replicated, free_addresses};
+use crate::systems::remote::Replicated;
 use crate::workload::VALUE_BYTES;
 
 pub(super) const PROGRAM: &str = "etcd";
@@ -18,20 +18,8 @@ pub(super) const SETTINGS: &str = "the defaults, with --max-txn-ops 1024: the lo
      a commit is acknowledged; puts and linearizable ranges over gRPC to the leader, connections \
      kept open";
 
-const NODES: usize = 3;
 /// Keys that one transaction of the preparation writes.
 const SEED_STEP: i64 = 250;
-
-/// Starts the nodes.
-pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Etcd>, MeasureError> {
-    let addresses = free_addresses(NODES, 2)?;
-    let clients: Vec<String> = addresses.iter().map(|pair| pair[0].clone()).collect();
-    let peers: Vec<String> = addresses.iter().map(|pair| pair[1].clone()).collect();
-    let arguments = (1..=NODES)
-        .map(|id| arguments(directory, &clients, &peers, id))
-        .collect();
-    Remote::start(program, directory, arguments, &clients)
-}
 
 /// The arguments of node `id`, given the client and peer addresses of all nodes.
 pub(super) fn arguments(

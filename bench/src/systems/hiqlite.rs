@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{ChildStdin, ChildStdout};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use crate::drive::{Ask, Told};
 use crate::error::MeasureError;
 use crate::load::Load;
@@ -99,13 +101,14 @@ impl System for Hiqlite {
         }
     }
 
-    fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
+    fn fail_over(&mut self, signal: Signal) -> Result<Duration, MeasureError> {
         let follower = (self.leader + 1) % NODES;
         self.nodes[follower].ask(&Ask::Insert)?;
-        self.nodes[self.leader].process.kill();
-        let killed = Instant::now();
+        let leader = &mut self.nodes[self.leader].process;
+        leader.signal(signal).map_err(MeasureError::Disturbance)?;
+        let stopped = Instant::now();
         self.nodes[follower].ask(&Ask::Insert)?;
-        Ok(Some(killed.elapsed()))
+        Ok(stopped.elapsed())
     }
 
     fn processes(&self) -> Vec<u32> {

@@ -5,26 +5,19 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::error::MeasureError;
-use crate::links::network::{self, Network};
 use crate::load::Load;
+use crate::network::{self, Network};
 use crate::operation::Operation;
 use crate::outcome::{Failure, Outcome};
 use crate::systems::System as _;
-use crate::systems::remote::{Remote, start_node};
+use crate::systems::remote::Remote;
 use crate::systems::rqlite::{MARKER_TABLE, Rqlite};
 use crate::systems::server::Server;
 use crate::usage::Usage;
 
 const NODES: usize = 3;
-const CLIENT_PORT: u16 = 4001;
-const PEER_PORT: u16 = 4002;
 /// The length of an uncounted load after the links have changed their speed.
 const ADAPTATION: Duration = Duration::from_secs(2);
-
-fn addresses(port: u16) -> Vec<String> {
-    let address = |id| format!("{}:{port}", Network::address(id));
-    (1..=NODES).map(address).collect()
-}
 
 /// The result of a load. The byte counts are `None` if the leader changed or nothing committed.
 pub(crate) struct Traffic {
@@ -38,7 +31,6 @@ pub(crate) struct Traffic {
 /// A running cluster. Dropping it removes its nodes, network and data, in this order.
 pub(crate) struct LinkedCluster {
     remote: Remote<Rqlite>,
-    network: Network,
     /// The speed of the links, or 0 if they are unlimited.
     mbit: u32,
     _directory: TempDir,
@@ -51,18 +43,9 @@ impl LinkedCluster {
         directory: TempDir,
         preparation: &[Operation],
     ) -> Result<Self, MeasureError> {
-        let network = Network::new(NODES)?;
-        let (clients, peers) = (addresses(CLIENT_PORT), addresses(PEER_PORT));
-        let nodes = (1..=NODES).map(|id| {
-            let arguments = server.arguments(directory.path(), &clients, &peers, id);
-            network.at_node(id, || {
-                start_node(server.program(), directory.path(), id, &arguments)
-            })
-        });
-        let nodes = nodes.collect::<Result<_, _>>()?;
+        let network = Network::new(NODES, None)?;
         let mut cluster = Self {
-            remote: Remote::of_nodes(nodes, &clients)?,
-            network,
+            remote: Remote::start(server, directory.path(), NODES, Some(network))?,
             mbit: 0,
             _directory: directory,
         };
@@ -75,7 +58,7 @@ impl LinkedCluster {
 
     /// Ringlite measures a link only while it carries entries, and encodes them for its speed.
     fn change_speed(&mut self, mbit: u32, load: Load) -> Result<(), MeasureError> {
-        self.network.limit(mbit)?;
+        self.remote.limit_links(mbit)?;
         if std::mem::replace(&mut self.mbit, mbit) != mbit {
             self.remote.load(load, ADAPTATION)?;
             self.remote.wait_for_followers()?;

@@ -4,6 +4,7 @@ mod dqlite;
 mod dqlite_wire;
 mod embedded;
 mod etcd;
+mod external;
 mod grpc;
 mod hiqlite;
 mod http;
@@ -15,22 +16,25 @@ mod served;
 mod server;
 mod sqlite;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringlite::StageTimes;
-use smol::net::TcpStream;
+use rustix::process::Signal;
 
 use self::dqlite_wire::Connection;
-use crate::error::MeasureError;
+use crate::error::{LoadError, MeasureError};
 use crate::load::Load;
+use crate::network::Network;
 use crate::outcome::Outcome;
 use crate::process;
 use crate::workload::Workload;
 
 pub(crate) use etcd::Etcd;
+pub(crate) use external::{ExternalLoads, LOADS_PROGRAM};
 pub(crate) use linked::LinkedCluster;
-pub(crate) use remote::{Remote, Replicated, free_addresses, start_node};
+pub(crate) use remote::{Remote, Replicated};
 pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
 pub(crate) use secured::CERTIFICATES;
 pub(crate) use served::SERVE;
@@ -53,10 +57,20 @@ pub(crate) trait System {
         Ok(None)
     }
 
-    /// Kills the leader: how long it takes from then until a write is acknowledged again. `None` if
-    /// the load would end with the leader. Nothing else can be asked of it afterwards.
-    fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
-        Ok(None)
+    /// The address at which the leader accepts clients.
+    fn leader_address(&mut self) -> Result<SocketAddr, MeasureError> {
+        Err(LoadError::Unsupported.into())
+    }
+
+    /// Verifies what its loads have left in the database.
+    fn check(&mut self) -> Result<(), MeasureError> {
+        Ok(())
+    }
+
+    /// Sends the leader a signal, and returns the time until a write is acknowledged again. The
+    /// system is unusable afterwards.
+    fn fail_over(&mut self, _: Signal) -> Result<Duration, MeasureError> {
+        Err(LoadError::Unsupported.into())
     }
 
     /// How long the stages of commits have taken since it was started; nothing from systems that
@@ -210,6 +224,11 @@ impl Kind {
     /// Whether it has what the workload asks for, and differs from the others there.
     pub(crate) fn can(self, workload: Workload) -> bool {
         match self {
+            Self::Served { .. } | Self::Dqlite if workload.is_external() => true,
+            Self::OverHttp | Self::Rqlite | Self::Etcd if workload.is_external() => {
+                workload != Workload::Tpcc
+            }
+            _ if workload.is_external() => false,
             _ if workload == Workload::ReadFollower => self.transport() == "http",
             Self::SqliteFull | Self::SqliteNormal | Self::Embedded { .. } => true,
             Self::SharedHandle { .. } => !embedded::blocks(workload),
@@ -218,6 +237,19 @@ impl Kind {
             Self::Etcd => ![Workload::NewOrder, Workload::Indexed].contains(&workload),
             Self::Leased => workload == Workload::Read,
             _ => true,
+        }
+    }
+
+    /// Whether its nodes can run on a private network.
+    pub(crate) fn can_be_delayed(self) -> bool {
+        self.nodes() == 3 && self.transport() != "embedded" && self != Self::Secured
+    }
+
+    /// The form in which its failover is measured. A program outlives only another node's leader.
+    pub(crate) fn for_failover(self) -> Self {
+        match self {
+            Self::Embedded { .. } => Self::SharedHandle { leads: false },
+            _ => self,
         }
     }
 
@@ -261,7 +293,7 @@ impl Kind {
             return Presence::Missing(format!("{program} is not installed"));
         };
         let version = match self {
-            Self::Dqlite => dqlite::version(),
+            Self::Dqlite => dqlite::version(&path),
             Self::Rqlite => process::first_line(&path, &["-version"]),
             _ => process::first_line(&path, &["--version"]),
         };
@@ -271,39 +303,48 @@ impl Kind {
         }
     }
 
-    /// Starts it with its data below `directory`, and waits until it serves.
+    /// Starts it with its data below `directory`, and waits until it serves. A `delay` applies
+    /// between its nodes.
     pub(crate) fn start(
         self,
         directory: &Path,
         peers: Option<&Path>,
+        delay: Option<Duration>,
     ) -> Result<Box<dyn System>, MeasureError> {
         let program = || -> PathBuf {
             let name = self.program().unwrap_or_default();
             process::find(name, peers).unwrap_or_else(|| name.into())
         };
+        let nodes = self.nodes();
+        let network = delay.map(|_| Network::new(nodes, delay)).transpose()?;
         Ok(match self {
             Self::SqliteFull => Box::new(sqlite::Sqlite::new(directory, "FULL")),
             Self::SqliteNormal => Box::new(sqlite::Sqlite::new(directory, "NORMAL")),
             Self::Embedded { .. } | Self::EmbeddedLeased | Self::SharedHandle { .. } => {
                 Box::new(embedded::Embedded::start(directory, self)?)
             }
-            Self::Served { nodes } => Box::new(served::start::<Connection<TcpStream>>(
-                directory,
-                nodes,
-                &[],
-            )?),
-            Self::Leased => Box::new(served::start::<Connection<TcpStream>>(
-                directory,
-                3,
-                &[served::LEASE],
-            )?),
+            Self::Served { .. } => {
+                Box::new(served::start::<Connection>(directory, nodes, &[], network)?)
+            }
+            Self::Leased => {
+                let options = [served::LEASE];
+                Box::new(served::start::<Connection>(
+                    directory, nodes, &options, network,
+                )?)
+            }
             Self::Secured => Box::new(secured::start(directory)?),
-            Self::OverHttp => Box::new(served::start::<rqlite::Rqlite>(directory, 3, &[])?),
-            Self::BackedUp => Box::new(served::start_backed_up(directory)?),
-            Self::Captured => Box::new(served::start_captured(directory)?),
-            Self::Dqlite => Box::new(dqlite::start(&program(), directory)?),
-            Self::Rqlite => Box::new(rqlite::start(&program(), directory)?),
-            Self::Etcd => Box::new(etcd::start(&program(), directory)?),
+            Self::OverHttp => Box::new(served::start::<Rqlite>(directory, nodes, &[], network)?),
+            Self::BackedUp => Box::new(served::start_backed_up(directory, network)?),
+            Self::Captured => Box::new(served::start_captured(directory, network)?),
+            Self::Dqlite => Box::new(dqlite::start(program(), directory, network)?),
+            Self::Rqlite => {
+                let server = Server::Rqlite(program());
+                Box::new(Remote::<Rqlite>::start(&server, directory, nodes, network)?)
+            }
+            Self::Etcd => {
+                let server = Server::Etcd(program());
+                Box::new(Remote::<Etcd>::start(&server, directory, nodes, network)?)
+            }
             Self::Hiqlite => Box::new(hiqlite::Hiqlite::start(&program(), directory)?),
         })
     }

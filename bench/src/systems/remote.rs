@@ -1,20 +1,27 @@
-//! A system whose nodes are processes and whose clients come over the network.
+//! A cluster whose nodes are processes and whose clients come over the network. Every benchmark
+//! starts its servers through this.
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ringlite::{ClientOptions, StageTimes};
+use rustix::process::Signal;
 use smol::Timer;
 
 use crate::error::{LoadError, MeasureError};
 use crate::load::{self, Client, Load};
+use crate::network::Network;
 use crate::operation::Operation;
 use crate::outcome::Outcome;
 use crate::process::Process;
-use crate::systems::System;
+use crate::systems::{Server, System};
 use crate::workload::Workload;
 
+/// The ports of each node on a private network.
+const CLIENT_PORT: u16 = 4001;
+const PEER_PORT: u16 = 4002;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -33,6 +40,11 @@ pub(crate) trait Replicated: Client {
 /// The nodes, which end when it is dropped.
 pub(crate) struct Remote<C> {
     nodes: Vec<Process>,
+    /// `None` on loopback.
+    network: Option<Network>,
+    program: PathBuf,
+    directory: PathBuf,
+    arguments: Vec<Vec<String>>,
     addresses: Vec<SocketAddr>,
     /// The number of the latest marker.
     marker: i64,
@@ -42,36 +54,60 @@ pub(crate) struct Remote<C> {
 }
 
 impl<C: Client> Remote<C> {
-    /// Starts nodes with the arguments that each one gets, and waits until one leads.
+    /// Starts `count` nodes with their data and logs in `directory`, and waits until one leads.
     pub(crate) fn start(
-        program: &Path,
+        server: &Server,
         directory: &Path,
-        arguments: Vec<Vec<String>>,
-        addresses: &[String],
+        count: usize,
+        network: Option<Network>,
     ) -> Result<Self, MeasureError> {
-        let nodes = (1..).zip(arguments);
-        let nodes = nodes.map(|(id, arguments)| start_node(program, directory, id, &arguments));
-        Self::of_nodes(nodes.collect::<Result<_, _>>()?, addresses)
-    }
-
-    /// Takes over running nodes, and waits until one leads.
-    pub(crate) fn of_nodes(
-        nodes: Vec<Process>,
-        addresses: &[String],
-    ) -> Result<Self, MeasureError> {
-        let addresses = addresses
-            .iter()
-            .filter_map(|address| address.parse().ok())
-            .collect();
+        let private = |port| (1..=count).map(move |id| format!("{}:{port}", Network::address(id)));
+        let addresses = match network {
+            Some(_) => vec![private(CLIENT_PORT).collect(), private(PEER_PORT).collect()],
+            None => free_addresses(2, count)?,
+        };
+        let (clients, peers) = (&addresses[0], &addresses[1]);
         let mut remote = Self {
-            nodes,
-            addresses,
+            nodes: Vec::new(),
+            network,
+            program: server.program().to_owned(),
+            directory: directory.to_owned(),
+            arguments: (1..=count)
+                .map(|id| server.arguments(directory, clients, peers, id))
+                .collect(),
+            addresses: clients.iter().flat_map(|address| address.parse()).collect(),
             marker: 0,
             fill_setting: None,
             client: PhantomData,
         };
+        for index in 0..count {
+            remote.nodes.push(remote.start_node(index)?);
+        }
         remote.leader()?;
         Ok(remote)
+    }
+
+    /// Replaces the process of a node that has ended.
+    pub(crate) fn restart(&mut self, index: usize) -> Result<(), MeasureError> {
+        self.nodes[index] = self.start_node(index)?;
+        Ok(())
+    }
+
+    fn start_node(&self, index: usize) -> Result<Process, MeasureError> {
+        let (id, arguments) = (index + 1, &self.arguments[index]);
+        let log = self.directory.join(format!("node-{id}.log"));
+        let start = || {
+            Process::start(&self.program, arguments, &log, false).map_err(MeasureError::Processes)
+        };
+        match &self.network {
+            Some(network) => network.at_node(id, start),
+            None => start(),
+        }
+    }
+
+    /// Limits the links of a cluster on a private network, and makes this thread reach it.
+    pub(crate) fn limit_links(&mut self, mbit: u32) -> Result<(), MeasureError> {
+        (self.network.as_mut()).map_or(Ok(()), |network| network.limit(mbit))
     }
 
     /// Waits for a leader, and returns its process.
@@ -162,34 +198,33 @@ impl<C: Client> System for Remote<C> {
         Ok(Some(self.leader()?.id()))
     }
 
-    fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
+    fn leader_address(&mut self) -> Result<SocketAddr, MeasureError> {
+        let index = self.leader_index()?;
+        Ok(self.addresses[index])
+    }
+
+    fn fail_over(&mut self, signal: Signal) -> Result<Duration, MeasureError> {
         let Self {
             nodes, addresses, ..
         } = self;
-        let kill = |leader| {
-            for (node, address) in nodes.iter_mut().zip(&*addresses) {
-                if *address == leader {
-                    node.kill();
-                }
-            }
-        };
-        load::fail_over::<C>(addresses, kill).map(Some)
+        load::fail_over::<C>(addresses, |leader| {
+            let mut all = nodes.iter_mut().zip(&*addresses);
+            all.try_for_each(|(node, address)| match *address == leader {
+                true => node.signal(signal),
+                false => Ok(()),
+            })
+        })
+    }
+
+    fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
+        let addresses = Vec::from_iter(self.addresses().map(|address| address.to_string()));
+        let mut leader = ringlite::Client::connect(&addresses, ClientOptions::default())?;
+        Ok(leader.node_status()?.first.stages.unwrap_or_default())
     }
 
     fn processes(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
     }
-}
-
-/// Starts node `id`, with its log in `directory`.
-pub(crate) fn start_node(
-    program: &Path,
-    directory: &Path,
-    id: usize,
-    arguments: &[String],
-) -> Result<Process, MeasureError> {
-    let log = directory.join(format!("node-{id}.log"));
-    Process::start(program, arguments, &log, false).map_err(MeasureError::Processes)
 }
 
 /// `count` times `per_node` addresses of the loopback interface that nobody uses.

@@ -7,35 +7,22 @@ use std::path::Path;
 use futures_lite::future::block_on;
 use serde::Deserialize;
 
-use crate::error::{LoadError, MeasureError};
+use crate::error::LoadError;
 use crate::load::Client;
 use crate::operation::{Operation, Parameter, Statement};
 use crate::systems::http::Http;
-use crate::systems::remote::{Remote, Replicated, free_addresses};
+use crate::systems::remote::Replicated;
 
 pub(super) const PROGRAM: &str = "rqlited";
 pub(super) const SETTINGS: &str = "the defaults: the log is synced before a commit is \
      acknowledged; statements as JSON over HTTP/1.1 to the leader, connections kept open, without \
      queued writes; reads at the level linearizable";
 
-const NODES: usize = 3;
-
 /// The table of [`Replicated::write_marker`].
 pub(crate) const MARKER_TABLE: &str =
     "CREATE TABLE marker (id INTEGER PRIMARY KEY, number INTEGER)";
 const WRITE_MARKER: &str = "INSERT OR REPLACE INTO marker VALUES (1, ?)";
 const FIND_MARKER: &str = "SELECT id FROM marker WHERE number = ?";
-
-/// Starts the nodes.
-pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Rqlite>, MeasureError> {
-    let addresses = free_addresses(NODES, 2)?;
-    let clients: Vec<String> = addresses.iter().map(|pair| pair[0].clone()).collect();
-    let peers: Vec<String> = addresses.iter().map(|pair| pair[1].clone()).collect();
-    let arguments = (1..=NODES)
-        .map(|id| arguments(directory, &clients, &peers, id))
-        .collect();
-    Remote::start(program, directory, arguments, &clients)
-}
 
 /// The arguments of node `id`, given the HTTP and Raft addresses of all nodes.
 pub(super) fn arguments(

@@ -15,7 +15,8 @@ use futures_rustls::rustls::{self, ClientConfig, RootCertStore};
 use smol::net::TcpStream;
 
 use super::dqlite_wire::{Connection, Transport};
-use super::served::{self, Served};
+use super::remote::Remote;
+use super::served;
 use crate::error::{LoadError, MeasureError};
 
 /// The first argument that makes this program write certificates.
@@ -26,7 +27,7 @@ const HOST: &str = "127.0.0.1";
 /// What clients connect with: each start makes an authority of its own.
 static CONNECTOR: Mutex<Option<TlsConnector>> = Mutex::new(None);
 
-pub(super) type Secured = Served<Connection<TlsStream<TcpStream>>>;
+pub(super) type Secured = Remote<Connection<TlsStream<TcpStream>>>;
 
 /// Starts three nodes that have certificates.
 pub(super) fn start(directory: &Path) -> Result<Secured, MeasureError> {
@@ -49,7 +50,7 @@ pub(super) fn start(directory: &Path) -> Result<Secured, MeasureError> {
     let options: Vec<_> = options
         .flat_map(|(option, file)| [option, file.as_str()])
         .collect();
-    served::start(directory, 3, &options)
+    served::start(directory, 3, &options, None)
 }
 
 fn connector(authority: &Path) -> io::Result<TlsConnector> {

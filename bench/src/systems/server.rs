@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::process;
-use crate::systems::{etcd, rqlite, served};
+use crate::systems::{dqlite, etcd, rqlite, served};
 
 /// A server binary.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub(crate) enum Server {
     Rqlite(PathBuf),
     /// An `etcd` binary.
     Etcd(PathBuf),
+    /// A `dqlite-demo` binary.
+    Dqlite(PathBuf),
 }
 
 impl Server {
@@ -29,7 +31,10 @@ impl Server {
 
     /// The path of the binary.
     pub(crate) fn program(&self) -> &Path {
-        let (Self::Ringlite(program, _) | Self::Rqlite(program) | Self::Etcd(program)) = self;
+        let (Self::Ringlite(program, _)
+        | Self::Rqlite(program)
+        | Self::Etcd(program)
+        | Self::Dqlite(program)) = self;
         program
     }
 
@@ -38,6 +43,7 @@ impl Server {
         let option = match self {
             Self::Ringlite(..) | Self::Etcd(_) => "--version",
             Self::Rqlite(_) => "-version",
+            Self::Dqlite(program) => return dqlite::version(program),
         };
         process::first_line(self.program(), &[option])
     }
@@ -49,11 +55,12 @@ impl Server {
             Self::Ringlite(_, options) => options.join(" "),
             Self::Rqlite(_) => rqlite::SETTINGS.to_owned(),
             Self::Etcd(_) => etcd::SETTINGS.to_owned(),
+            Self::Dqlite(_) => dqlite::SETTINGS.to_owned(),
         }
     }
 
-    /// The arguments of node `id`, given the client and peer addresses of all nodes. Ringlite uses
-    /// its client address for both.
+    /// The arguments of node `id`, given the client and peer addresses of all nodes. Ringlite and
+    /// dqlite use the client address for both.
     pub(crate) fn arguments(
         &self,
         directory: &Path,
@@ -67,6 +74,7 @@ impl Server {
             }
             Self::Rqlite(_) => rqlite::arguments(directory, clients, peers, id),
             Self::Etcd(_) => etcd::arguments(directory, clients, peers, id),
+            Self::Dqlite(_) => dqlite::arguments(directory, clients, peers, id),
         }
     }
 }

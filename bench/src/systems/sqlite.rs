@@ -174,7 +174,7 @@ mod tests {
         let mut session = sqlite.session().unwrap();
         assert_eq!(number(&session, "SELECT count(*) FROM pair"), KEYS);
         assert_eq!(number(&session, "SELECT count(*) FROM stock"), PRODUCTS);
-        for workload in Workload::ALL {
+        for workload in Workload::ALL.into_iter().filter(|one| !one.is_external()) {
             let mut operations = Operations::of_connection(workload, 3);
             let before = number(&session, "SELECT count(*) FROM item");
             session.perform(operations.next_operation()).unwrap();

@@ -1,7 +1,7 @@
 //! Three nodes on loopback that are filled once, and then measured in any situation.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -19,8 +19,7 @@ use crate::machine::Jiffies;
 use crate::operation::Operation;
 use crate::pace::Pace;
 use crate::systems::{
-    BlockingClient, Etcd, MARKER_TABLE, Remote, Replicated, Rqlite, Server, System as _,
-    build_file, free_addresses, start_node,
+    BlockingClient, Etcd, MARKER_TABLE, Remote, Replicated, Rqlite, Server, System as _, build_file,
 };
 use crate::usage::Usage;
 use crate::workload::{BULK_ROWS, Operations, Workload};
@@ -92,8 +91,6 @@ pub(super) fn start(
 struct Nodes<C> {
     remote: Remote<C>,
     directory: TempDir,
-    program: PathBuf,
-    arguments: Vec<Vec<String>>,
     workload: Workload,
     is_ringlite: bool,
 }
@@ -122,17 +119,9 @@ impl<C: Replicated> Nodes<C> {
         directory: TempDir,
         workload: Workload,
     ) -> Result<Self, MeasureError> {
-        let addresses = free_addresses(2, NODES)?;
-        let (clients, peers) = (&addresses[0], &addresses[1]);
-        let arguments: Vec<_> = (1..=NODES)
-            .map(|id| server.arguments(directory.path(), clients, peers, id))
-            .collect();
-        let program = server.program().to_owned();
         Ok(Self {
-            remote: Remote::start(&program, directory.path(), arguments.clone(), clients)?,
+            remote: Remote::start(server, directory.path(), NODES, None)?,
             directory,
-            program,
-            arguments,
             workload,
             is_ringlite: matches!(server, Server::Ringlite(..)),
         })
@@ -249,9 +238,7 @@ impl<C: Replicated> Nodes<C> {
             return node.signal(Signal::CONT).map_err(MeasureError::Disturbance);
         }
         node.wait().map_err(MeasureError::Disturbance)?;
-        let directory = self.directory.path();
-        *node = start_node(&self.program, directory, index + 1, &self.arguments[index])?;
-        Ok(())
+        self.remote.restart(index)
     }
 
     /// Waits until all nodes have applied all commits and finished their background work.

@@ -1,19 +1,24 @@
-//! A private network with one namespace per node and links of limited speed.
+//! A private network with one namespace per node and links of limited speed, or with a delay.
 //!
 //! The namespaces have no names. Only file descriptors and processes keep them alive, so the
 //! kernel removes them with all their devices however the benchmark ends.
 //!
-//! Each node has two devices: `peers` leads to a bridge in the hub namespace and can be limited,
-//! and `clients` leads directly to the load generator in the hub. Requests therefore never use a
-//! limited link and are never counted, whichever node leads.
+//! Each node has two devices: `peers` leads to the other nodes, and `clients` leads directly to the
+//! load generator in the hub namespace. Requests are therefore never limited, delayed or counted,
+//! whichever node leads.
+
+mod delay;
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags};
 
+use self::delay::Relay;
 use crate::error::MeasureError;
 
 const HUB_ADDRESS: &str = "10.77.0.254";
@@ -23,44 +28,62 @@ const BURST_BYTES_MIN: u32 = 3_100;
 /// Packets that would wait longer are dropped.
 const QUEUE_LATENCY: &str = "100ms";
 
-/// The namespaces of one cluster. Its methods move the calling thread into the hub.
+/// The namespace in which this program has started.
+static HOME: OnceLock<Namespace> = OnceLock::new();
+
+/// The namespaces of one cluster. Its methods move the calling thread into the hub, and dropping it
+/// moves the thread back.
 pub(crate) struct Network {
     hub: Namespace,
     nodes: Vec<Namespace>,
     /// The current limit, or 0.
     mbit: u32,
+    relay: Option<Relay>,
 }
 
 impl Network {
-    /// Creates the network for nodes 1 to `nodes`, with unlimited links.
-    pub(crate) fn new(nodes: usize) -> Result<Self, MeasureError> {
-        let network = Self {
+    /// Creates the network for nodes 1 to `nodes`, with unlimited links. Packets between the nodes
+    /// take `delay` in each direction.
+    pub(crate) fn new(nodes: usize, delay: Option<Duration>) -> Result<Self, MeasureError> {
+        let current = Namespace::current()?;
+        HOME.get_or_init(|| current);
+        let mut network = Self {
             hub: Namespace::new()?,
             nodes: (0..nodes)
                 .map(|_| Namespace::new())
                 .collect::<Result<_, _>>()?,
             mbit: 0,
+            relay: None,
         };
-        let hub = &network.hub;
+        let (hub, mut tunnels) = (&network.hub, Vec::new());
         hub.run("ip link add name switch up type bridge")?;
         for (id, node) in (1..).zip(&network.nodes) {
             let (address, path) = (Self::address(id), node.path());
-            for device in ["peers", "clients"] {
+            let connect = |device: &str| {
                 hub.run(&format!(
                     "ip link add name {device}{id} up type veth peer name {device} netns {path}"
-                ))?;
+                ))
+            };
+            if delay.is_some() {
+                tunnels.push(network.at_node(id, || delay::create_device("peers"))?);
+                node.run(&format!("ip link set dev peers mtu {}", delay::MTU))?;
+            } else {
+                connect("peers")?;
+                hub.run(&format!("ip link set dev peers{id} master switch"))?;
+            }
+            connect("clients")?;
+            for device in ["peers", "clients", "lo"] {
                 node.run(&format!("ip link set dev {device} up"))?;
             }
-            node.run("ip link set dev lo up")?;
             node.run(&format!("ip address add {address}/24 dev peers"))?;
             node.run(&format!(
                 "ip address add {address} peer {HUB_ADDRESS} dev clients"
             ))?;
-            hub.run(&format!("ip link set dev peers{id} master switch"))?;
             hub.run(&format!(
                 "ip address add {HUB_ADDRESS} peer {address} dev clients{id}"
             ))?;
         }
+        network.relay = delay.map(|delay| Relay::start(tunnels, delay));
         Ok(network)
     }
 
@@ -103,6 +126,14 @@ impl Network {
     }
 }
 
+impl Drop for Network {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = HOME.get().map(Namespace::enter) {
+            eprintln!("{error}");
+        }
+    }
+}
+
 /// The bytes that the node with this process id has sent to its peers, including packet headers.
 pub(crate) fn sent_bytes(process: u32) -> io::Result<u64> {
     let devices = std::fs::read_to_string(format!("/proc/{process}/net/dev"))?;
@@ -125,6 +156,10 @@ impl Namespace {
                 "creating a network namespace failed: {error}; run this command as root"
             ))
         })?;
+        Self::current()
+    }
+
+    fn current() -> Result<Self, MeasureError> {
         let file = File::open("/proc/thread-self/ns/net");
         file.map(Self).map_err(|error| {
             MeasureError::Network(format!("opening a network namespace failed: {error}"))

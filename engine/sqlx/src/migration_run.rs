@@ -92,7 +92,9 @@ impl Run {
             Task::Step(migration, action) => self.step(history, &waiting, migration, *action).await,
             Task::End => {
                 self.keeps_lock = false;
-                Ok(())
+                self.await_pragmas_of_another(&waiting)
+                    .await
+                    .map_err(Into::into)
             }
         };
         if result.is_ok() && !self.keeps_lock {
@@ -113,6 +115,15 @@ impl Run {
         }
         self.lock.release().await;
         self.lock = Lock::new(Arc::clone(&self.session));
+    }
+
+    /// A run that has crashed after its last step has left its lock. Taking that over keeps its
+    /// PRAGMAs from the steps of the next release.
+    async fn await_pragmas_of_another(&mut self, waiting: &Waiting) -> Result<(), Error> {
+        if !waiting.is_nested() && waiting.retry(|| self.lock.has_pragmas_of_another()).await? {
+            self.lock.acquire(waiting).await?;
+        }
+        Ok(())
     }
 
     async fn await_others(

@@ -204,6 +204,12 @@ impl Lock {
         self.session.execute("COMMIT").await
     }
 
+    /// Whether another run has the lock, with PRAGMAs that a takeover would inherit.
+    pub(super) async fn has_pragmas_of_another(&self) -> Result<bool, Error> {
+        let has_pragmas = |text: String| !Carried::of_view(&text).is_empty();
+        Ok(!self.is_held() && self.read().await?.is_some_and(has_pragmas))
+    }
+
     async fn is_owner(&self) -> Result<bool, Error> {
         let own = format!("SELECT {} AS owner", self.owner);
         Ok(self.read().await?.is_some_and(|text| text.contains(&own)))

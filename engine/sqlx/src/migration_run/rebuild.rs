@@ -128,16 +128,23 @@ fn renames_to(sql: &str, table: &str) -> bool {
 fn inserts_copy(sql: &str, table: &str) -> bool {
     is_one_of(first_keyword(sql), &["INSERT", "REPLACE", "WITH"])
         && names_after(sql, "INTO", table)
-        && tokens(sql).any(|word| is(word, "FROM"))
+        && has(sql, "FROM")
 }
 
-/// Whether it copies the table's rows to another one.
+/// Whether it writes to another table or defines a view, with a query that names this table.
 fn saves(sql: &str, table: &str) -> bool {
-    let creates_table = words(sql, 3).iter().any(|word| is(word, "TABLE"));
-    (creates_table || is(first_keyword(sql), "INSERT")) && names_after(sql, "FROM", table)
+    let query = || tokens(sql).skip_while(|word| !is(word, "SELECT"));
+    let mut pairs = query().zip(query().skip(1));
+    let is_trigger = words(sql, 3).iter().any(|word| is(word, "TRIGGER"));
+    is_one_of(first_keyword(sql), &["CREATE", "INSERT", "REPLACE", "WITH"])
+        && !is_trigger
+        && !names_after(sql, "INTO", table)
+        && pairs.any(|(before, name)| {
+            is_one_of(before, &["FROM", "JOIN", ",", "."]) && is(&unquoted(name), table)
+        })
 }
 
-/// Whether it removes the table's rows, or moves them to another name.
+/// Whether it removes all of the table's rows, or moves them to another name.
 fn clears(sql: &str, table: &str) -> bool {
     let verb = first_keyword(sql);
     let renames = || {
@@ -146,7 +153,7 @@ fn clears(sql: &str, table: &str) -> bool {
             .any(|two| is(two[0], "RENAME") && is(two[1], "TO"))
     };
     dropped_table(sql).is_some_and(|name| is(&name, table))
-        || is(verb, "DELETE") && names_after(sql, "FROM", table)
+        || is(verb, "DELETE") && names_after(sql, "FROM", table) && !has(sql, "WHERE")
         || is(verb, "ALTER") && names_after(sql, "TABLE", table) && renames()
 }
 
@@ -157,6 +164,10 @@ fn names_after(sql: &str, keyword: &str, table: &str) -> bool {
         [_, Some("."), name] | [name, ..] => name,
     };
     name.is_some_and(|name| is(&unquoted(name), table))
+}
+
+fn has(sql: &str, keyword: &str) -> bool {
+    tokens(sql).any(|word| is(word, keyword))
 }
 
 fn is(word: &str, expected: &str) -> bool {
@@ -189,6 +200,31 @@ mod tests {
         ] {
             let refills = renames_to(sql, &table) || inserts_copy(sql, &table);
             assert_eq!(refills, expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_copy_is_found_anywhere_in_a_query() {
+        for (sql, expected) in [
+            ("CREATE TEMP TABLE b AS SELECT c.* FROM p JOIN main.c", true),
+            (
+                "INSERT INTO b SELECT (SELECT 1 FROM p), v FROM p, \"c\"",
+                true,
+            ),
+            (
+                "WITH w AS (SELECT * FROM c) INSERT INTO b SELECT * FROM w",
+                true,
+            ),
+            ("CREATE VIEW v AS SELECT * FROM (SELECT * FROM c)", true),
+            ("CREATE TABLE b (id REFERENCES c)", false),
+            (
+                "CREATE TRIGGER t AFTER DELETE ON p BEGIN SELECT 1 FROM c; END",
+                false,
+            ),
+            ("INSERT INTO c SELECT * FROM c", false),
+            ("SELECT * FROM c", false),
+        ] {
+            assert_eq!(saves(sql, "c"), expected, "{sql}");
         }
     }
 }

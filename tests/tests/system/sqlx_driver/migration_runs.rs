@@ -217,6 +217,25 @@ fn a_run_that_takes_over_gets_no_pragmas_once_the_history_has_changed() {
 }
 
 #[test]
+fn a_run_with_nothing_to_do_ends_the_pragmas_of_a_crashed_one() {
+    block_on(async {
+        let pool = RinglitePool::connect(":memory:").await.unwrap();
+        let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
+        let (first, table) = (migrator(&[TABLES, &off]), "_sqlx_migrations");
+        let mut stalled = pool.acquire().await.unwrap();
+        stalled.lock().await.unwrap();
+        stalled.ensure_migrations_table(table).await.unwrap();
+        for step in first.iter() {
+            stalled.apply(table, step).await.unwrap();
+        }
+        first.run(&pool).await.unwrap();
+        let second = migrator(&[TABLES, &off, "DELETE FROM parent"]);
+        second.run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 0);
+    });
+}
+
+#[test]
 fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
     let empty = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);";
     let copy_back = format!(

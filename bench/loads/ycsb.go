@@ -91,7 +91,8 @@ func (y *ycsb) prepare() error {
 	for range clients {
 		err = errors.Join(err, <-results)
 	}
-	return err
+	// go-ycsb's Zipfian distribution includes the key after the last record.
+	return errors.Join(err, y.load.DoInsert(y.thread(0, 1), y.db))
 }
 
 func (y *ycsb) run(count int, warmUp, length time.Duration) (*outcome, error) {

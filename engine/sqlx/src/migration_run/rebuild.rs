@@ -12,6 +12,7 @@ use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use sqlx_core::Error;
 
 use super::settings::has_foreign_keys;
+use super::waiting::aborted;
 use crate::plan;
 use crate::session::Session;
 
@@ -19,6 +20,11 @@ const CASCADING_CHILDREN: &str = "SELECT DISTINCT child.name \
     FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main') AS reference \
     WHERE child.type = 'table' AND reference.on_delete = 'CASCADE' \
     AND reference.\"table\" = ?1 COLLATE NOCASE AND child.name <> ?1 COLLATE NOCASE";
+const CASCADING_PARENTS: &str =
+    "SELECT \"table\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
+const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'main') \
+    WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
+    OR upper(type) <> 'INTEGER' OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
 const TRIGGERS: &str =
     "SELECT name FROM main.sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
 
@@ -52,7 +58,7 @@ impl<'a> TableDrop<'a> {
             return Ok(());
         }
         // The deletion within a DROP does not fire the table's own triggers.
-        for trigger in self.names(session, TRIGGERS).await? {
+        for trigger in names(session, TRIGGERS, &self.table).await? {
             session
                 .execute(&format!("DROP TRIGGER main.{}", quoted(&trigger)))
                 .await?;
@@ -76,7 +82,7 @@ impl<'a> TableDrop<'a> {
         if !self.is_rebuild() || !session.rows(&temporary).await?.is_empty() {
             return Ok(false);
         }
-        for child in self.names(session, CASCADING_CHILDREN).await? {
+        for child in names(session, CASCADING_CHILDREN, &self.table).await? {
             let is_saved = self
                 .earlier
                 .iter()
@@ -92,22 +98,73 @@ impl<'a> TableDrop<'a> {
         }
         Ok(false)
     }
+}
 
-    /// Runs a query about the dropped table.
-    async fn names(&self, session: &Session, sql: &str) -> Result<Vec<String>, Error> {
-        let query = Work::query(sql, vec![self.table.clone().into()]);
-        let values = session
-            .run(query)
-            .await?
-            .into_rows()
-            .rows
-            .into_iter()
-            .flatten();
-        Ok(Vec::from_iter(values.filter_map(|value| match value {
-            Value::Text(name) => Some(name),
-            _ => None,
-        })))
+/// An insert from other tables into a child table that has rows. If it restores rows that SQLite
+/// would have deleted, in a way that [`TableDrop`] cannot see, it must not duplicate them silently.
+pub(super) struct ChildInsert {
+    table: String,
+    rows_before: i64,
+}
+
+impl ChildInsert {
+    /// `None` for any other statement. Call it before the statement runs.
+    pub(super) async fn of(session: &Session, sql: &str) -> Result<Option<Self>, Error> {
+        let table = name_after(sql, "INTO");
+        let Some(table) = table.filter(|name| inserts_copy(sql, name) && !reads(sql, name)) else {
+            return Ok(None);
+        };
+        if names(session, CASCADING_PARENTS, &table).await?.is_empty() {
+            return Ok(None);
+        }
+        let rows_before = count(session, &format!("main.{}", quoted(&table))).await?;
+        Ok((rows_before > 0).then_some(Self { table, rows_before }))
     }
+
+    /// Fails if the table now has each of its rows twice.
+    pub(super) async fn check(&self, session: &Session) -> Result<(), Error> {
+        let table = format!("main.{}", quoted(&self.table));
+        if count(session, &table).await? != 2 * self.rows_before {
+            return Ok(());
+        }
+        let columns = names(session, COLUMNS_WITHOUT_ROWID, &self.table).await?;
+        let columns = Vec::from_iter(columns.iter().map(|name| quoted(name))).join(", ");
+        let unpaired = format!("(SELECT 1 FROM {table} GROUP BY {columns} HAVING count(*) % 2)");
+        if columns.is_empty() || count(session, &unpaired).await? > 0 {
+            return Ok(());
+        }
+        Err(aborted(format!(
+            "it would duplicate every row of {}, because Ringlite keeps child rows when their \
+             parent is rebuilt: empty that table before the step restores it",
+            self.table
+        )))
+    }
+}
+
+/// Runs a query about a table.
+async fn names(session: &Session, sql: &str, table: &str) -> Result<Vec<String>, Error> {
+    let query = Work::query(sql, vec![table.to_owned().into()]);
+    let values = session
+        .run(query)
+        .await?
+        .into_rows()
+        .rows
+        .into_iter()
+        .flatten();
+    Ok(Vec::from_iter(values.filter_map(|value| match value {
+        Value::Text(name) => Some(name),
+        _ => None,
+    })))
+}
+
+async fn count(session: &Session, rows: &str) -> Result<i64, Error> {
+    let result = session
+        .rows(&format!("SELECT count(*) FROM {rows}"))
+        .await?;
+    Ok(match result.concat()[..] {
+        [Value::Integer(count)] => count,
+        _ => 0,
+    })
 }
 
 fn dropped_table(sql: &str) -> Option<String> {
@@ -131,17 +188,21 @@ fn inserts_copy(sql: &str, table: &str) -> bool {
         && has(sql, "FROM")
 }
 
-/// Whether it writes to another table or defines a view, with a query that names this table.
+/// Whether it writes the table's rows to another table, or defines a view of them.
 fn saves(sql: &str, table: &str) -> bool {
-    let query = || tokens(sql).skip_while(|word| !is(word, "SELECT"));
-    let mut pairs = query().zip(query().skip(1));
     let is_trigger = words(sql, 3).iter().any(|word| is(word, "TRIGGER"));
     is_one_of(first_keyword(sql), &["CREATE", "INSERT", "REPLACE", "WITH"])
         && !is_trigger
         && !names_after(sql, "INTO", table)
-        && pairs.any(|(before, name)| {
-            is_one_of(before, &["FROM", "JOIN", ",", "."]) && is(&unquoted(name), table)
-        })
+        && reads(sql, table)
+}
+
+/// Whether a query in the statement names the table.
+fn reads(sql: &str, table: &str) -> bool {
+    let query = || tokens(sql).skip_while(|word| !is(word, "SELECT"));
+    query().zip(query().skip(1)).any(|(before, name)| {
+        is_one_of(before, &["FROM", "JOIN", ",", "."]) && is(&unquoted(name), table)
+    })
 }
 
 /// Whether it removes all of the table's rows, or moves them to another name.
@@ -157,13 +218,16 @@ fn clears(sql: &str, table: &str) -> bool {
         || is(verb, "ALTER") && names_after(sql, "TABLE", table) && renames()
 }
 
-/// Whether the table, with or without a schema, follows the first use of a keyword.
 fn names_after(sql: &str, keyword: &str, table: &str) -> bool {
+    name_after(sql, keyword).is_some_and(|name| is(&name, table))
+}
+
+/// The name that follows the first use of a keyword, without its schema.
+fn name_after(sql: &str, keyword: &str) -> Option<String> {
     let mut rest = tokens(sql).skip_while(|word| !is(word, keyword)).skip(1);
-    let name = match [rest.next(), rest.next(), rest.next()] {
-        [_, Some("."), name] | [name, ..] => name,
-    };
-    name.is_some_and(|name| is(&unquoted(name), table))
+    match [rest.next(), rest.next(), rest.next()] {
+        [_, Some("."), name] | [name, ..] => name.map(|name| unquoted(name).into()),
+    }
 }
 
 fn has(sql: &str, keyword: &str) -> bool {

@@ -15,7 +15,7 @@ use sqlx_core::migrate::{MigrateError, Migration};
 
 use super::history::{History, State};
 use super::lock::{Carried, Lock};
-use super::rebuild::TableDrop;
+use super::rebuild::{ChildInsert, TableDrop};
 use super::settings::{SavedSettings, has_foreign_keys};
 use super::waiting::{Waiting, aborted};
 use crate::plan::{self, Plan, StepKind};
@@ -213,17 +213,9 @@ impl<'a> Step<'a> {
             }
         }
         let failed = |error| MigrateError::ExecuteMigration(error, version);
-        let protects = match TableDrop::at(&plan, place) {
-            Some(drop) => self.prepare_drop(&drop, is_wrapped).await.map_err(failed)?,
-            None => false,
-        };
-        if protects {
-            self.session.execute("PRAGMA foreign_keys = OFF").await?;
-        }
-        self.execute(statement).await.map_err(failed)?;
-        if protects {
-            self.session.execute("PRAGMA foreign_keys = ON").await?;
-        }
+        self.execute_with_child_rows(place, is_wrapped)
+            .await
+            .map_err(failed)?;
         if is_pragma(&statement.sql, &["foreign_keys"]) && is_pragma(&statement.sql, &["=", "("]) {
             let choice = self.session.settings().foreign_keys();
             self.keeps_children = choice == Some(false);
@@ -251,12 +243,35 @@ impl<'a> Step<'a> {
         Ok(true)
     }
 
-    /// Returns whether it is part of a rebuild, and needs foreign keys off to keep the child rows.
-    async fn prepare_drop(&self, drop: &TableDrop<'_>, is_wrapped: bool) -> Result<bool, Error> {
+    /// Executes a statement so that a rebuild neither loses child rows nor duplicates them.
+    async fn execute_with_child_rows(&self, place: usize, is_wrapped: bool) -> Result<(), Error> {
+        let (session, statement) = (self.session, &self.plan[place]);
         // SQLite ignores the choices that were made within a transaction.
-        if self.foreign_keys.unwrap_or(self.original.has_foreign_keys) {
-            drop.cascade_if_restored(self.session).await?;
+        let sqlite_cascades = self.foreign_keys.unwrap_or(self.original.has_foreign_keys);
+        if let Some(drop) = TableDrop::at(&self.plan, place) {
+            if sqlite_cascades {
+                drop.cascade_if_restored(session).await?;
+            }
+            if self.is_unprotected_rebuild(&drop, is_wrapped).await? {
+                session.execute("PRAGMA foreign_keys = OFF").await?;
+                self.execute(statement).await?;
+                return session.execute("PRAGMA foreign_keys = ON").await;
+            }
+        } else if sqlite_cascades
+            && let Some(insert) = ChildInsert::of(session, &statement.sql).await?
+        {
+            self.execute(statement).await?;
+            return insert.check(session).await;
         }
+        self.execute(statement).await
+    }
+
+    /// Whether it is part of a rebuild, and needs foreign keys off to keep the child rows.
+    async fn is_unprotected_rebuild(
+        &self,
+        drop: &TableDrop<'_>,
+        is_wrapped: bool,
+    ) -> Result<bool, Error> {
         // Outside a transaction, the node recognises a rebuild by the name of drizzle-kit's copy.
         let copy = quoted(&format!("__new_{}", drop.table));
         let find = format!("PRAGMA table_info({copy})");

@@ -284,6 +284,24 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
 }
 
 #[test]
+fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
+    let save = "CREATE TABLE saved AS SELECT * FROM child";
+    let restore = "INSERT INTO child SELECT * FROM saved;";
+    let others = "INSERT INTO parent VALUES (2); INSERT INTO child SELECT 2 FROM saved;
+        INSERT INTO child SELECT * FROM child";
+    block_on(async {
+        let pool = single(":memory:").await;
+        let steps = migrator(&[TABLES, save, REBUILD, restore, others]);
+        let error = steps.run(&pool).await.unwrap_err();
+        assert!(error.to_string().contains("empty that table"), "{error}");
+        assert_eq!(count(&pool, "child").await, 1);
+        pool.execute("DELETE FROM child").await.unwrap();
+        steps.run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 4);
+    });
+}
+
+#[test]
 fn query_only_within_a_step_stops_only_the_writes_of_that_step() {
     let (on, off) = ("PRAGMA query_only = ON;", "PRAGMA query_only = OFF;");
     block_on(async {

@@ -35,8 +35,6 @@ pub(crate) enum Task {
 pub(crate) struct Run {
     session: Arc<Session>,
     lock: Lock,
-    /// Whether the lock lasts from one task to the next, because a [`Task::End`] will follow.
-    keeps_lock: bool,
     /// Those from before its first step.
     settings: Option<SavedSettings>,
     /// The steps that the migrator takes for applied, until the lock has confirmed them.
@@ -49,15 +47,15 @@ impl Run {
         Box::new(Self {
             lock: Lock::new(Arc::clone(&session)),
             session,
-            keeps_lock: false,
             settings: None,
             listed: Vec::new(),
             cancellation: Arc::default(),
         })
     }
 
+    /// The lock lasts from one task to the next, because a [`Task::End`] will follow.
     pub(crate) fn keeping_lock(mut self: Box<Self>) -> Box<Self> {
-        self.keeps_lock = true;
+        self.lock.covers_run = true;
         self
     }
 
@@ -91,13 +89,12 @@ impl Run {
             }
             Task::Step(migration, action) => self.step(history, &waiting, migration, *action).await,
             Task::End => {
-                self.keeps_lock = false;
-                self.await_pragmas_of_another(&waiting)
-                    .await
-                    .map_err(Into::into)
+                // The run has succeeded even if this fails, as it does on a read-only connection.
+                drop(self.await_pragmas_of_another(&waiting).await);
+                Ok(())
             }
         };
-        if result.is_ok() && !self.keeps_lock {
+        if result.is_ok() && !self.lock.covers_run {
             self.lock.release().await;
         }
         if result.is_err() || matches!(task, Task::End) || waiting.check().is_err() {

@@ -78,6 +78,8 @@ pub(super) struct Lock {
     carried: Carried,
     /// Whether `carried` is that of an expired lock, and the session does not have it yet.
     is_inherited: bool,
+    /// Whether it lasts for a whole run. Only then do PRAGMAs pass from one owner to the next.
+    pub(super) covers_run: bool,
 }
 
 impl Lock {
@@ -88,6 +90,7 @@ impl Lock {
             renewed: None,
             carried: Carried::default(),
             is_inherited: false,
+            covers_run: false,
         }
     }
 
@@ -135,7 +138,8 @@ impl Lock {
         let own = self.carried;
         loop {
             let expired = (unchanged >= EXPIRY).then_some(&seen);
-            self.carried = expired.map_or(own, |text| Carried::of_view(text));
+            let inherited = expired.filter(|_| self.covers_run);
+            self.carried = inherited.map_or(own, |text| Carried::of_view(text));
             match waiting.retry(|| self.try_acquire(expired)).await? {
                 None => break,
                 Some(text) if text == seen => unchanged += PAUSE,
@@ -144,7 +148,7 @@ impl Lock {
             waiting.pause().await?;
         }
         self.renewed = Some(Instant::now());
-        self.is_inherited |= unchanged >= EXPIRY;
+        self.is_inherited |= self.covers_run && unchanged >= EXPIRY;
         Ok(())
     }
 
@@ -225,7 +229,12 @@ impl Lock {
     }
 
     async fn write(&self) -> Result<(), Error> {
-        let (owner, renewal, carried) = (self.owner, random(), self.carried.to_comment());
+        let carried = if self.covers_run {
+            self.carried
+        } else {
+            Carried::default()
+        };
+        let (owner, renewal, carried) = (self.owner, random(), carried.to_comment());
         let sql = format!(
             "DROP VIEW IF EXISTS main.{VIEW}; \
              CREATE VIEW main.{VIEW} AS SELECT {owner} AS owner, {carried} {renewal} AS renewal"

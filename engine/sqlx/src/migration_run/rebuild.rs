@@ -79,7 +79,7 @@ impl<'a> TableDrop<'a> {
     async fn restores_a_child(&self, session: &Session) -> Result<bool, Error> {
         // A temporary table of that name is the one that the statement drops.
         let temporary = format!("PRAGMA temp.table_info({})", quoted(&self.table));
-        if !self.is_rebuild() || !session.rows(&temporary).await?.is_empty() {
+        if !session.rows(&temporary).await?.is_empty() {
             return Ok(false);
         }
         for child in names(session, CASCADING_CHILDREN, &self.table).await? {
@@ -108,13 +108,22 @@ pub(super) struct ChildInsert {
 }
 
 impl ChildInsert {
-    /// `None` for any other statement. Call it before the statement runs.
-    pub(super) async fn of(session: &Session, sql: &str) -> Result<Option<Self>, Error> {
+    /// `None` for any other statement. Call it before the statement at `place` runs.
+    pub(super) async fn at(
+        session: &Session,
+        plan: &[plan::Step],
+        place: usize,
+    ) -> Result<Option<Self>, Error> {
+        let sql = &plan[place].sql;
         let table = name_after(sql, "INTO");
         let Some(table) = table.filter(|name| inserts_copy(sql, name) && !reads(sql, name)) else {
             return Ok(None);
         };
-        if names(session, CASCADING_PARENTS, &table).await?.is_empty() {
+        // A step that merges several sources, or derives rows from the parent, restores nothing.
+        let merges =
+            (plan[..place].iter()).any(|earlier| names_after(&earlier.sql, "INTO", &table));
+        let parents = names(session, CASCADING_PARENTS, &table).await?;
+        if merges || parents.is_empty() || parents.iter().any(|parent| reads(sql, parent)) {
             return Ok(None);
         }
         let rows_before = count(session, &format!("main.{}", quoted(&table))).await?;
@@ -134,8 +143,8 @@ impl ChildInsert {
             return Ok(());
         }
         Err(aborted(format!(
-            "it would duplicate every row of {}, because Ringlite keeps child rows when their \
-             parent is rebuilt: empty that table before the step restores it",
+            "it would duplicate every row of {}. If it restores them after a rebuild, empty that \
+             table first: Ringlite keeps the child rows of a rebuilt table",
             self.table
         )))
     }
@@ -185,7 +194,24 @@ fn renames_to(sql: &str, table: &str) -> bool {
 fn inserts_copy(sql: &str, table: &str) -> bool {
     is_one_of(first_keyword(sql), &["INSERT", "REPLACE", "WITH"])
         && names_after(sql, "INTO", table)
-        && has(sql, "FROM")
+        && sources(sql).any(|source| !is(&source, table))
+}
+
+/// The names that follow `FROM` or `JOIN`, without their schemas.
+fn sources(sql: &str) -> impl Iterator<Item = String> {
+    let mut words = tokens(sql).peekable();
+    std::iter::from_fn(move || {
+        loop {
+            words.find(|word| is_one_of(word, &["FROM", "JOIN"]))?;
+            let mut name = words.next()?;
+            if words.next_if_eq(&".").is_some() {
+                name = words.next()?;
+            }
+            if name != "(" {
+                return Some(unquoted(name).into());
+            }
+        }
+    })
 }
 
 /// Whether it writes the table's rows to another table, or defines a view of them.
@@ -260,6 +286,10 @@ mod tests {
             ("ALTER TABLE \"My T\" RENAME TO other", false),
             ("CREATE TABLE \"My T\" (a)", false),
             ("INSERT INTO \"My T\" VALUES (1)", false),
+            (
+                "INSERT INTO [my t] VALUES ((SELECT max(a) FROM main.[my t]))",
+                false,
+            ),
             ("INSERT INTO other SELECT * FROM \"My T\"", false),
         ] {
             let refills = renames_to(sql, &table) || inserts_copy(sql, &table);

@@ -258,7 +258,7 @@ impl<'a> Step<'a> {
                 return session.execute("PRAGMA foreign_keys = ON").await;
             }
         } else if sqlite_cascades
-            && let Some(insert) = ChildInsert::of(session, &statement.sql).await?
+            && let Some(insert) = ChildInsert::at(session, &self.plan, place).await?
         {
             self.execute(statement).await?;
             return insert.check(session).await;

@@ -218,21 +218,22 @@ fn a_run_that_takes_over_gets_no_pragmas_once_the_history_has_changed() {
 
 #[test]
 fn a_run_with_nothing_to_do_ends_the_pragmas_of_a_crashed_one() {
-    block_on(async {
+    let crash = async |locks: bool| {
         let pool = RinglitePool::connect(":memory:").await.unwrap();
         let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
-        let (first, table) = (migrator(&[TABLES, &off]), "_sqlx_migrations");
+        let (mut first, table) = (migrator(&[TABLES, &off]), "_sqlx_migrations");
         let mut stalled = pool.acquire().await.unwrap();
         stalled.lock().await.unwrap();
         stalled.ensure_migrations_table(table).await.unwrap();
         for step in first.iter() {
             stalled.apply(table, step).await.unwrap();
         }
-        first.run(&pool).await.unwrap();
-        let second = migrator(&[TABLES, &off, "DELETE FROM parent"]);
-        second.run(&pool).await.unwrap();
+        first.set_locking(locks).run(&pool).await.unwrap();
+        let mut second = migrator(&[TABLES, &off, "DELETE FROM parent"]);
+        second.set_locking(locks).run(&pool).await.unwrap();
         assert_eq!(count(&pool, "child").await, 0);
-    });
+    };
+    block_on(zip(crash(true), crash(false)));
 }
 
 #[test]
@@ -287,17 +288,17 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
 fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
     let save = "CREATE TABLE saved AS SELECT * FROM child";
     let restore = "INSERT INTO child SELECT * FROM saved;";
-    let others = "INSERT INTO parent VALUES (2); INSERT INTO child SELECT 2 FROM saved;
-        INSERT INTO child SELECT * FROM child";
+    let from_parent = "INSERT INTO child SELECT id FROM parent";
+    let merge = format!("DELETE FROM child; {restore} {restore}");
     block_on(async {
         let pool = single(":memory:").await;
-        let steps = migrator(&[TABLES, save, REBUILD, restore, others]);
+        let steps = migrator(&[TABLES, save, REBUILD, restore, from_parent, &merge]);
         let error = steps.run(&pool).await.unwrap_err();
         assert!(error.to_string().contains("empty that table"), "{error}");
         assert_eq!(count(&pool, "child").await, 1);
         pool.execute("DELETE FROM child").await.unwrap();
         steps.run(&pool).await.unwrap();
-        assert_eq!(count(&pool, "child").await, 4);
+        assert_eq!(count(&pool, "child").await, 2);
     });
 }
 

@@ -87,16 +87,24 @@ impl<'a> TableDrop<'a> {
                 .earlier
                 .iter()
                 .any(|statement| saves(&statement.sql, &child));
-            let later = self.later.iter().map(|statement| &*statement.sql);
-            let is_restored = later
-                .take_while(|sql| !clears(sql, &child))
-                .any(|sql| inserts_copy(sql, &child));
             let any_row = format!("SELECT 1 FROM main.{} LIMIT 1", quoted(&child));
-            if is_saved && is_restored && !session.rows(&any_row).await?.is_empty() {
+            if is_saved && self.restores(&child) && !session.rows(&any_row).await?.is_empty() {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Whether a later statement inserts a copy into the child table while it has its kept rows.
+    fn restores(&self, child: &str) -> bool {
+        let (mut has_kept_rows, mut is_copied) = (true, false);
+        self.later.iter().any(|plan::Step { sql, .. }| {
+            // They survive a rebuild of the child itself.
+            is_copied |= has_kept_rows && saves(sql, child);
+            has_kept_rows &= !clears(sql, child);
+            has_kept_rows |= is_copied && renames_to(sql, child);
+            has_kept_rows && inserts_copy(sql, child)
+        })
     }
 }
 
@@ -180,7 +188,7 @@ fn dropped_table(sql: &str) -> Option<String> {
     let [verb, kind, .., table] = words(sql, 8)[..] else {
         return None;
     };
-    (is(verb, "DROP") && is(kind, "TABLE")).then(|| unquoted(table).into())
+    (is(verb, "DROP") && is(kind, "TABLE")).then(|| unquoted(table))
 }
 
 fn renames_to(sql: &str, table: &str) -> bool {
@@ -208,7 +216,7 @@ fn sources(sql: &str) -> impl Iterator<Item = String> {
                 name = words.next()?;
             }
             if name != "(" {
-                return Some(unquoted(name).into());
+                return Some(unquoted(name));
             }
         }
     })
@@ -225,9 +233,12 @@ fn saves(sql: &str, table: &str) -> bool {
 
 /// Whether a query in the statement names the table.
 fn reads(sql: &str, table: &str) -> bool {
-    let query = || tokens(sql).skip_while(|word| !is(word, "SELECT"));
-    query().zip(query().skip(1)).any(|(before, name)| {
-        is_one_of(before, &["FROM", "JOIN", ",", "."]) && is(&unquoted(name), table)
+    let mut is_after_from = false;
+    tokens(sql).zip(tokens(sql).skip(1)).any(|(before, name)| {
+        is_after_from = is(before, "FROM") || is_after_from && !is(before, "SELECT");
+        is_after_from
+            && is_one_of(before, &["FROM", "JOIN", ",", "."])
+            && is(&unquoted(name), table)
     })
 }
 
@@ -252,7 +263,7 @@ fn names_after(sql: &str, keyword: &str, table: &str) -> bool {
 fn name_after(sql: &str, keyword: &str) -> Option<String> {
     let mut rest = tokens(sql).skip_while(|word| !is(word, keyword)).skip(1);
     match [rest.next(), rest.next(), rest.next()] {
-        [_, Some("."), name] | [name, ..] => name.map(|name| unquoted(name).into()),
+        [_, Some("."), name] | [name, ..] => name.map(unquoted),
     }
 }
 
@@ -316,6 +327,7 @@ mod tests {
                 false,
             ),
             ("INSERT INTO c SELECT * FROM c", false),
+            ("INSERT INTO b SELECT a, c, d.c FROM d", false),
             ("SELECT * FROM c", false),
         ] {
             assert_eq!(saves(sql, "c"), expected, "{sql}");

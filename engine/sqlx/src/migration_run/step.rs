@@ -139,7 +139,7 @@ impl<'a> Step<'a> {
     /// A rollback does not restore the counts of the last committed statement.
     fn may_resume(&self) -> bool {
         let (done, rest) = self.plan.split_at(self.committed.statements);
-        let counts = ["last_insert_rowid", "changes"];
+        let counts = ["last_insert_rowid", "changes", "total_changes"];
         !done.iter().any(may_write) || !rest.iter().any(|it| calls_function(&it.sql, &counts))
     }
 

@@ -262,6 +262,8 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
     let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
         CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";
     let restore = "INSERT INTO child SELECT * FROM saved";
+    let rebuild_child = "CREATE TABLE copy AS SELECT * FROM child; DROP TABLE child;
+        ALTER TABLE copy RENAME TO child;";
     let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
         INSERT INTO other VALUES (1);";
     block_on(async {
@@ -272,6 +274,7 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
                 0,
             ),
             (format!("{NO_TRANSACTION} {save} {REBUILD} {restore}"), 0),
+            (format!("{save} {REBUILD} {rebuild_child} {restore}"), 0),
             // These do not count on the deletion, so all child tables keep their rows.
             (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
             (format!("{save} {REBUILD} DELETE FROM child; {restore}"), 1),

@@ -2,6 +2,8 @@
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixListener};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -25,6 +27,7 @@ pub struct Minio {
     address: SocketAddr,
     child: Child,
     directory: TempDir,
+    _reservation: UnixListener,
 }
 
 impl Minio {
@@ -61,8 +64,7 @@ impl Minio {
         let text = format!("[default]\naws_access_key_id={key}\naws_secret_access_key={secret}\n");
         fs::write(directory.path().join("credentials"), text).unwrap();
         let log = File::create(directory.path().join("log")).unwrap();
-        let address = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
-        let address = address.unwrap();
+        let (address, reservation) = reserve_port();
         let child = Command::new("/bin/sh")
             .args(["-c", SCRIPT, "sh", "server", "--quiet", "--address"])
             .arg(address.to_string())
@@ -84,6 +86,7 @@ impl Minio {
             address,
             child,
             directory,
+            _reservation: reservation,
         }
     }
 
@@ -149,6 +152,22 @@ impl Minio {
         let request = Request::for_bucket(Method::Get, "").query("uploads", "");
         let body = self.client().send_successfully(&request).unwrap().body;
         String::from_utf8_lossy(&body).matches("<Upload>").count()
+    }
+}
+
+/// A free port, and a socket that keeps other tests from choosing it before MinIO has bound it.
+/// MinIO sets SO_REUSEPORT, so two servers would both start, and share the requests.
+fn reserve_port() -> (SocketAddr, UnixListener) {
+    loop {
+        let address = TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        let name = net::SocketAddr::from_abstract_name(format!("ringlite-minio-{address}"));
+        match UnixListener::bind_addr(&name.unwrap()) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+            reservation => return (address, reservation.unwrap()),
+        }
     }
 }
 

@@ -113,8 +113,8 @@ impl Lock {
         self.is_inherited && !self.carried.is_empty()
     }
 
-    /// Returns the settings of the expired lock, if its steps are still the last ones in the history
-    /// with this fingerprint. After a repair by hand, or for another migrator, they do not apply.
+    /// Returns the settings of the expired lock, if the history still has the same fingerprint.
+    /// After a repair by hand, or for another migrator, they do not apply.
     pub(super) fn inherit(&mut self, history: u32) -> Settings {
         self.is_inherited = false;
         if self.carried.history != history {

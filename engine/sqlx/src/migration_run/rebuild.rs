@@ -24,13 +24,15 @@ const CASCADING_PARENTS: &str =
     "SELECT \"table\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
 const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'main') \
     WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
-    OR upper(type) <> 'INTEGER' OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
+    OR upper(type) <> 'INTEGER' \
+    OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
 const TRIGGERS: &str =
     "SELECT name FROM main.sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
 
 /// A `DROP TABLE`, and the other statements of its step.
 pub(super) struct TableDrop<'a> {
     pub(super) table: String,
+    sql: &'a str,
     earlier: &'a [plan::Step],
     later: &'a [plan::Step],
 }
@@ -40,6 +42,7 @@ impl<'a> TableDrop<'a> {
     pub(super) fn at(plan: &'a [plan::Step], place: usize) -> Option<Self> {
         Some(Self {
             table: dropped_table(&plan[place].sql)?,
+            sql: &plan[place].sql,
             earlier: &plan[..place],
             later: &plan[place + 1..],
         })
@@ -77,9 +80,7 @@ impl<'a> TableDrop<'a> {
     }
 
     async fn restores_a_child(&self, session: &Session) -> Result<bool, Error> {
-        // A temporary table of that name is the one that the statement drops.
-        let temporary = format!("PRAGMA temp.table_info({})", quoted(&self.table));
-        if !session.rows(&temporary).await?.is_empty() {
+        if !self.is_in_main(session).await? {
             return Ok(false);
         }
         for child in names(session, CASCADING_CHILDREN, &self.table).await? {
@@ -93,6 +94,18 @@ impl<'a> TableDrop<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Whether the statement drops an existing table of the main database.
+    async fn is_in_main(&self, session: &Session) -> Result<bool, Error> {
+        let exists_in = async |schema| {
+            let columns = format!("PRAGMA {schema}.table_info({})", quoted(&self.table));
+            Ok::<_, Error>(!session.rows(&columns).await?.is_empty())
+        };
+        Ok(match words(self.sql, 8)[..] {
+            [.., schema, ".", _] => is(&unquoted(schema), "main") && exists_in("main").await?,
+            _ => !exists_in("temp").await? && exists_in("main").await?,
+        })
     }
 
     /// Whether a later statement inserts a copy into the child table while it has its kept rows.

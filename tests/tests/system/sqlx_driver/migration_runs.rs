@@ -278,6 +278,10 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
             // These do not count on the deletion, so all child tables keep their rows.
             (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
             (format!("{save} {REBUILD} DELETE FROM child; {restore}"), 1),
+            (
+                format!("{save} DROP TABLE IF EXISTS temp.parent; {restore} WHERE false"),
+                1,
+            ),
         ] {
             let pool = single(":memory:").await;
             migrator(&[TABLES, other, &sql]).run(&pool).await.unwrap();

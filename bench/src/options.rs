@@ -136,7 +136,8 @@ pub(crate) struct Selection {
     pub(crate) paces: Option<Vec<u64>>,
     /// Delay the packets between nodes by so many microseconds in each direction, and omit the
     /// systems that run in this process, alone or with TLS (needs root and iproute2)
-    #[arg(long, value_name = "MICROS", conflicts_with_all = ["full", "embedded", "targets", "stages"],
+    #[arg(long, value_name = "MICROS",
+          conflicts_with_all = ["full", "embedded", "targets", "stages"],
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) delay: Option<u32>,
     /// How often each is measured, the systems in turn [default: 1; 3 with --embedded, 5 with

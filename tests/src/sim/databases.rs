@@ -269,16 +269,28 @@ impl Databases {
             tally.add(Kind::WalPruned, u64::from(pruned.dropped > 0));
         }
         if let Some((id, name, is_optional)) = made {
-            if answer.is_none() {
-                let path = self.sql.directory().join(&name);
-                let is_taken = database_mark::belongs_to_later(&path, id.0.0);
-                assert!(is_optional && is_taken, "{name} was not made");
-                return Ok(None);
-            }
-            disk.files.note_safe(&name);
-            self.names.insert(id, name);
+            self.note_made(id, name, is_optional, answer.is_some(), disk);
         }
         Ok(answer)
+    }
+
+    /// A replay may omit only a file whose name a later database has taken.
+    fn note_made(
+        &mut self,
+        id: DatabaseId,
+        name: String,
+        is_optional: bool,
+        is_made: bool,
+        disk: &mut Disk,
+    ) {
+        if is_made {
+            disk.files.note_safe(&name);
+            self.names.insert(id, name);
+        } else {
+            let is_taken =
+                database_mark::belongs_to_later(&self.sql.directory().join(&name), id.0.0);
+            assert!(is_optional && is_taken, "{name} was not made");
+        }
     }
 
     pub(super) fn remove(&mut self, database: DatabaseId, disk: &mut Disk) {

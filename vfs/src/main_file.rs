@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, fstatfs};
 
 use crate::creation::page_size_of;
 use crate::disk_wait;
@@ -304,10 +304,33 @@ impl MainFile {
 
     /// Writes pages and their checksums into the page cache. Ascending page numbers are fastest.
     pub(crate) fn write_pages(&self, pages: &[PageWrite]) -> Result<(), VfsError> {
+        self.allocate_growth_on_xfs(pages);
         let groups =
             pages.chunk_by(|a, b| a.number < b.number && block_of(a.number) == block_of(b.number));
         let mut groups = groups.flat_map(|group| group.chunks(GROUP_PAGES_MAX));
         groups.try_for_each(|group| self.write_group(group))
+    }
+
+    /// For a write beyond a file's end, XFS reserves up to as much again as the file has, and the
+    /// disk would seem full too early. It does not if the blocks are already allocated.
+    fn allocate_growth_on_xfs(&self, pages: &[PageWrite]) {
+        const XFS_MAGIC: i128 = 0x5846_5342;
+        let is_new = |page: &PageWrite| self.offset_of(page.number) >= self.bytes();
+        if !pages.iter().any(is_new) {
+            return;
+        }
+        // The writes work without this, so its errors are ignored.
+        let _ = self.file.write("allocate", |file| {
+            if fstatfs(file).is_ok_and(|file_system| i128::from(file_system.f_type) == XFS_MAGIC) {
+                let runs = pages.chunk_by(|a, b| a.number.0 + 1 == b.number.0);
+                for run in runs.filter(|run| run.last().is_some_and(is_new)) {
+                    let offset = self.offset_of(run[0].number);
+                    let bytes = (run.len() * self.page_size.as_usize()) as u64;
+                    let _ = fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes);
+                }
+            }
+            Ok(())
+        });
     }
 
     /// Writes pages whose checksums are near each other.

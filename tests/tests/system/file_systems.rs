@@ -1,6 +1,7 @@
 //! Nodes on XFS and btrfs: full disks with copy-on-write, and sectors that are larger than a block
 //! of the log.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -186,6 +187,24 @@ fn a_node_starts_on_a_full_disk_right_after_a_restore_and_the_reuse_of_a_name() 
         scene::integer(&mut client, "SELECT length(a) FROM t"),
         3_000_000
     );
+}
+
+#[test]
+fn a_growing_database_on_xfs_takes_no_more_space_than_its_size() {
+    const ROWS: u64 = 100;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (_disk, nodes) = start(directory.path(), FileSystem::Xfs);
+    let file = nodes.nodes[0].data.join("shard-0/databases/app");
+    for _ in 0..ROWS {
+        write(&nodes, "app", "INSERT INTO t VALUES (randomblob(200000))");
+    }
+    wait_until("a checkpoint", || {
+        let file = file.metadata().unwrap();
+        // The blocks for one slice of a checkpoint are allocated before it is written.
+        assert!(512 * file.blocks() < file.len() + (3 << 20), "{file:?}");
+        let is_written = file.len() > ROWS * 200_000;
+        is_written.then_some(()).ok_or_else(|| format!("{file:?}"))
+    });
 }
 
 #[test]

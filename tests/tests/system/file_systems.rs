@@ -4,6 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use ringlite::Client;
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -195,16 +196,24 @@ fn a_growing_database_on_xfs_takes_no_more_space_than_its_size() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (_disk, nodes) = start(directory.path(), FileSystem::Xfs);
     let file = nodes.nodes[0].data.join("shard-0/databases/app");
+    // The end of a checkpoint frees any excess, so the file is watched during the writes.
+    let watcher = std::thread::spawn(move || {
+        let mut excess_max = 0;
+        loop {
+            let file = file.metadata().unwrap();
+            excess_max = excess_max.max((512 * file.blocks()).saturating_sub(file.len()));
+            if file.len() > ROWS * 200_000 {
+                return excess_max;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
     for _ in 0..ROWS {
         write(&nodes, "app", "INSERT INTO t VALUES (randomblob(200000))");
     }
-    wait_until("a checkpoint", || {
-        let file = file.metadata().unwrap();
-        // The blocks for one slice of a checkpoint are allocated before it is written.
-        assert!(512 * file.blocks() < file.len() + (3 << 20), "{file:?}");
-        let is_written = file.len() > ROWS * 200_000;
-        is_written.then_some(()).ok_or_else(|| format!("{file:?}"))
-    });
+    // The blocks for one slice of a checkpoint are allocated before it is written.
+    let excess_max = watcher.join().unwrap();
+    assert!(excess_max < 3 << 20, "{excess_max}");
 }
 
 #[test]

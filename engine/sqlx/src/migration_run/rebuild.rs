@@ -26,6 +26,23 @@ const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'mai
     WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
     OR upper(type) <> 'INTEGER' \
     OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
+/// The quoted name of each missing table that foreign keys refer to, and a definition of its keys.
+const MISSING_PARENTS: &str = r#"
+    WITH key_column AS (
+        SELECT child.name AS child, id, "table" AS parent, "to" IS NULL AS is_primary,
+            format('"%w"', coalesce("to", 'ringlite_key_' || seq)) AS name
+        FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
+        WHERE child.type = 'table'
+            AND "table" COLLATE NOCASE NOT IN (SELECT name FROM main.sqlite_schema)
+    ), clause AS (
+        SELECT parent, name AS text, 0 AS rank FROM key_column
+        UNION ALL
+        SELECT parent, format('%s (%s)', iif(is_primary, 'PRIMARY KEY', 'UNIQUE'),
+            group_concat(name)), 1
+        FROM key_column GROUP BY child, id
+    )
+    SELECT format('"%w"', parent), group_concat(DISTINCT text COLLATE NOCASE ORDER BY rank)
+    FROM clause GROUP BY parent COLLATE NOCASE"#;
 const TRIGGERS: &str =
     "SELECT name FROM main.sqlite_schema WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
 
@@ -66,17 +83,23 @@ impl<'a> TableDrop<'a> {
                 .execute(&format!("DROP TRIGGER main.{}", quoted(&trigger)))
                 .await?;
         }
+        // Unlike a DROP, a DELETE needs the parents that the step has already dropped.
+        let (mut create, mut remove) = (String::new(), String::new());
+        for parent in session.rows(MISSING_PARENTS).await? {
+            if let [Value::Text(name), Value::Text(keys)] = &parent[..] {
+                create += &format!("CREATE TABLE main.{name} ({keys});");
+                remove += &format!("DROP TABLE main.{name};");
+            }
+        }
+        let mut script = format!("DELETE FROM main.{};", quoted(&self.table));
         let were_on = has_foreign_keys(session).await?;
-        if !were_on {
-            session.execute("PRAGMA foreign_keys = ON").await?;
+        if !were_on || !create.is_empty() {
+            script = format!(
+                "{create} PRAGMA foreign_keys = ON; {script} PRAGMA foreign_keys = OFF; {remove} \
+                 PRAGMA foreign_keys = {were_on}"
+            );
         }
-        session
-            .rows(&format!("DELETE FROM main.{}", quoted(&self.table)))
-            .await?;
-        if !were_on {
-            session.execute("PRAGMA foreign_keys = OFF").await?;
-        }
-        Ok(())
+        session.execute(&script).await
     }
 
     async fn restores_a_child(&self, session: &Session) -> Result<bool, Error> {

@@ -292,6 +292,34 @@ fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
 }
 
 #[test]
+fn a_step_restores_a_grandchild_after_it_has_dropped_both_ancestors() {
+    let middle = r#"CREATE TABLE middle (id INTEGER PRIMARY KEY,
+        a REFERENCES parent ON DELETE CASCADE, b REFERENCES "PARENT" (id));"#;
+    let tables = format!(
+        "{middle} CREATE TABLE leaf (id REFERENCES middle ON DELETE CASCADE);
+         INSERT INTO middle VALUES (1, 1, 1); INSERT INTO leaf VALUES (1)"
+    );
+    let (mut save, mut restore) = (String::new(), String::new());
+    for table in ["parent", "middle", "leaf"] {
+        save += &format!("CREATE TEMP TABLE saved_{table} AS SELECT * FROM {table};");
+        restore += &format!("INSERT INTO {table} SELECT * FROM saved_{table};");
+    }
+    let step = format!(
+        "{save} DROP TABLE parent; DROP TABLE middle;
+         CREATE TABLE parent (id INTEGER PRIMARY KEY); {middle} {restore}"
+    );
+    block_on(async {
+        let pool = single(":memory:").await;
+        migrator(&[TABLES, &tables, &step])
+            .run(&pool)
+            .await
+            .unwrap();
+        let all = "parent, child, middle, leaf";
+        assert_eq!(count(&pool, all).await, 1);
+    });
+}
+
+#[test]
 fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
     let save = "CREATE TABLE saved AS SELECT * FROM child";
     let restore = "INSERT INTO child SELECT * FROM saved;";

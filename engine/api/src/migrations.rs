@@ -2,8 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use futures_lite::future::block_on;
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
+use ringlite_session::{Rebuilds, StepContext, StepTransaction};
+use ringlite_syntax::statement_text::statement_texts;
 use rusqlite::ffi;
 
 use crate::on_thread::on_thread;
@@ -36,8 +40,8 @@ impl Database {
     /// it is applied once, even if all nodes call this at the same time, or the leader fails. Steps
     /// that a newer version of the application has applied are no error.
     ///
-    /// Steps run with the default PRAGMAs. So a step that rebuilds a table, by creating a new one,
-    /// copying, dropping and renaming, keeps the rows of its child tables.
+    /// Steps start with the default PRAGMAs. One that rebuilds a table, for example by creating a
+    /// new one, copying, dropping and renaming, keeps the rows of its child tables.
     ///
     /// # Errors
     /// The error of the first step that fails, with its number; earlier steps stay applied. Also
@@ -88,7 +92,7 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
         return Ok(false);
     };
     let number = applied as i64 + 1;
-    tx.execute_batch(sql).map_err(|error| match error {
+    block_on(run_step(tx, sql)).map_err(|error| match error {
         Error::Sqlite { code, message }
         | Error::Misuse {
             code,
@@ -101,6 +105,36 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
     })?;
     tx.execute(CREATE, ())?;
     tx.execute(RECORD, (number, sql)).map(|_| true)
+}
+
+/// It is asynchronous only because sqlx's driver shares [`Rebuilds`].
+async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
+    let context = StepContext {
+        sqlite_cascades: tx.query_as::<bool>("PRAGMA foreign_keys", ())? == [true],
+        ..StepContext::default()
+    };
+    let mut rebuilds = Rebuilds::new(statement_texts(sql));
+    for (place, statement) in statement_texts(sql).enumerate() {
+        rebuilds.before(&Step(tx), place, context).await?;
+        tx.execute_batch(statement)?;
+        rebuilds.after(&Step(tx), place).await?;
+    }
+    Ok(())
+}
+
+struct Step<'a>(&'a Tx<'a>);
+
+impl StepTransaction for Step<'_> {
+    type Error = Error;
+
+    async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>> {
+        let rows = (self.0).query_map(sql, parameters, |row| Ok(row.values().to_vec()))?;
+        Ok(rows.concat())
+    }
+
+    fn rejection(reason: String) -> Error {
+        Error::misuse(ffi::SQLITE_ABORT, reason)
+    }
 }
 
 fn count_applied(tx: &Tx<'_>, steps: &[&str]) -> Result<usize> {

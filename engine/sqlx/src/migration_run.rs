@@ -3,7 +3,6 @@
 
 mod history;
 mod lock;
-mod rebuild;
 mod settings;
 mod step;
 mod waiting;

@@ -85,6 +85,6 @@ impl SavedSettings {
     }
 }
 
-pub(super) async fn has_foreign_keys(session: &Session) -> Result<bool, Error> {
+async fn has_foreign_keys(session: &Session) -> Result<bool, Error> {
     Ok(session.rows("PRAGMA foreign_keys").await? == [[Value::Integer(1)]])
 }

@@ -4,6 +4,8 @@
 use std::time::Instant;
 
 use ringlite_replica::request::{RowLimit, Source, Work};
+use ringlite_replica::rows::Value;
+use ringlite_session::{Rebuilds, StepContext, StepTransaction};
 use ringlite_sql::settings::{Setting, Settings};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::{
@@ -15,8 +17,7 @@ use sqlx_core::migrate::{MigrateError, Migration};
 
 use super::history::{History, State};
 use super::lock::{Carried, Lock};
-use super::rebuild::{ChildInsert, TableDrop};
-use super::settings::{SavedSettings, has_foreign_keys};
+use super::settings::SavedSettings;
 use super::waiting::{Waiting, aborted};
 use crate::plan::{self, Plan, StepKind};
 use crate::session::Session;
@@ -57,6 +58,7 @@ pub(super) struct Step<'a> {
     migration: &'a Migration,
     action: Action,
     plan: Plan,
+    rebuilds: Rebuilds,
     /// Whether it may commit before its end, and so needs a claim.
     has_parts: bool,
     /// Whether it is known to have its claim, at least in the open transaction.
@@ -89,6 +91,7 @@ impl<'a> Step<'a> {
             let what = "it would end the caller's transaction: run the migrations outside of one";
             return Err(failed(aborted(what.to_owned())));
         }
+        let plan = plan::plan(sql).map_err(failed)?;
         Ok(Self {
             session: history.session,
             history,
@@ -97,7 +100,8 @@ impl<'a> Step<'a> {
             original,
             migration,
             action,
-            plan: plan::plan(sql).map_err(failed)?,
+            rebuilds: Rebuilds::new(plan.iter().map(|statement| &*statement.sql)),
+            plan,
             has_parts: commits || migration.no_tx,
             is_claimed: false,
             committed: Progress {
@@ -244,40 +248,25 @@ impl<'a> Step<'a> {
     }
 
     /// Executes a statement so that a rebuild neither loses child rows nor duplicates them.
-    async fn execute_with_child_rows(&self, place: usize, is_wrapped: bool) -> Result<(), Error> {
-        let (session, statement) = (self.session, &self.plan[place]);
-        // SQLite ignores the choices that were made within a transaction.
-        let sqlite_cascades = self.foreign_keys.unwrap_or(self.original.has_foreign_keys);
-        if let Some(drop) = TableDrop::at(&self.plan, place) {
-            if sqlite_cascades {
-                drop.cascade_if_restored(session).await?;
-            }
-            if self.is_unprotected_rebuild(&drop, is_wrapped).await? {
-                session.execute("PRAGMA foreign_keys = OFF").await?;
-                self.execute(statement).await?;
-                return session.execute("PRAGMA foreign_keys = ON").await;
-            }
-        } else if sqlite_cascades
-            && let Some(insert) = ChildInsert::at(session, &self.plan, place).await?
-        {
-            self.execute(statement).await?;
-            return insert.check(session).await;
-        }
-        self.execute(statement).await
-    }
-
-    /// Whether it is part of a rebuild, and needs foreign keys off to keep the child rows.
-    async fn is_unprotected_rebuild(
-        &self,
-        drop: &TableDrop<'_>,
+    async fn execute_with_child_rows(
+        &mut self,
+        place: usize,
         is_wrapped: bool,
-    ) -> Result<bool, Error> {
-        // Outside a transaction, the node recognises a rebuild by the name of drizzle-kit's copy.
-        let copy = quoted(&format!("__new_{}", drop.table));
-        let find = format!("PRAGMA table_info({copy})");
-        let has_copy = is_wrapped && !self.session.rows(&find).await?.is_empty();
-        let is_rebuild = self.keeps_children || drop.is_rebuild() || has_copy;
-        Ok(is_rebuild && has_foreign_keys(self.session).await?)
+    ) -> Result<(), Error> {
+        let mut keeps_children = self.keeps_children;
+        if let Some(table) = self.rebuilds.dropped_table(place).filter(|_| is_wrapped) {
+            // Outside a transaction, the node recognises a rebuild by drizzle-kit's copy.
+            let find = format!("PRAGMA table_info({})", quoted(&format!("__new_{table}")));
+            keeps_children |= !self.session.rows(&find).await?.is_empty();
+        }
+        let context = StepContext {
+            sqlite_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
+            keeps_children,
+            autocommits: is_wrapped,
+        };
+        self.rebuilds.before(self.session, place, context).await?;
+        self.execute(&self.plan[place]).await?;
+        self.rebuilds.after(self.session, place).await
     }
 
     async fn execute(&self, statement: &plan::Step) -> Result<(), Error> {
@@ -369,6 +358,19 @@ impl<'a> Step<'a> {
             true => drop(self.session.execute(&undo).await),
             false => self.session.abort().await,
         }
+    }
+}
+
+impl StepTransaction for Session {
+    type Error = Error;
+
+    async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>, Error> {
+        let reply = self.run(Work::query(sql, parameters)).await?;
+        Ok(reply.into_rows().rows.concat())
+    }
+
+    fn rejection(reason: String) -> Error {
+        aborted(reason)
     }
 }
 

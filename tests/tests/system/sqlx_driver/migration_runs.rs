@@ -257,38 +257,89 @@ fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
     });
 }
 
+/// Runs the steps with sqlx, with and without a transaction and `foreign_keys(true)`, and with
+/// `Database::migrate`. All must agree on the error, or else on the rows of `child` and `other`.
+fn children_after(step: &str) -> Result<(i64, i64), String> {
+    let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
+        INSERT INTO other VALUES (1);";
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = ringlite::Node::builder(directory.path()).start().unwrap();
+    let reason = |error: String| error.split("it would ").last().unwrap().to_owned();
+    let mut results = Vec::new();
+    for way in 0..4 {
+        let database = node.database(&format!("way{way}")).unwrap();
+        let options = RingliteConnectOptions::from(database.clone());
+        results.push(block_on(async {
+            let options = if way == 1 {
+                options.foreign_keys(true)
+            } else {
+                options
+            };
+            let pool = RinglitePool::connect_with(options).await.unwrap();
+            let step = format!("{}{step}", if way == 2 { NO_TRANSACTION } else { "" });
+            let steps = [TABLES, other, &step];
+            match way {
+                3 => (database.migrate_async(&steps).await)
+                    .map(drop)
+                    .map_err(|it| it.to_string()),
+                _ => (migrator(&steps).run(&pool).await).map_err(|it| it.to_string()),
+            }
+            .map_err(reason)?;
+            Ok((count(&pool, "child").await, count(&pool, "other").await))
+        }));
+    }
+    assert!(
+        results.iter().all(|it| *it == results[0]),
+        "{step}: {results:?}"
+    );
+    results.remove(0)
+}
+
 #[test]
-fn a_rebuild_that_restores_its_child_rows_does_not_duplicate_them() {
+fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on() {
+    let create = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);";
+    for rebuild in [
+        REBUILD,
+        &format!("DROP TABLE parent; {create}"),
+        "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
+        &format!("ALTER TABLE parent RENAME TO old; {create} DROP TABLE old"),
+    ] {
+        let step = format!("PRAGMA foreign_keys = ON; {rebuild}");
+        assert_eq!(children_after(&step), Ok((1, 1)), "{step}");
+    }
+}
+
+#[test]
+fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
     let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
         CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";
     let restore = "INSERT INTO child SELECT * FROM saved";
     let rebuild_child = "CREATE TABLE copy AS SELECT * FROM child; DROP TABLE child;
         ALTER TABLE copy RENAME TO child;";
-    let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
-        INSERT INTO other VALUES (1);";
-    block_on(async {
-        for (sql, others) in [
-            (format!("{save} {REBUILD} {restore}"), 0),
-            (
-                format!("PRAGMA foreign_keys = OFF; {save} {REBUILD} {restore}"),
-                0,
-            ),
-            (format!("{NO_TRANSACTION} {save} {REBUILD} {restore}"), 0),
-            (format!("{save} {REBUILD} {rebuild_child} {restore}"), 0),
-            // These do not count on the deletion, so all child tables keep their rows.
-            (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
-            (format!("{save} {REBUILD} DELETE FROM child; {restore}"), 1),
-            (
-                format!("{save} DROP TABLE IF EXISTS temp.parent; {restore} WHERE false"),
-                1,
-            ),
-        ] {
-            let pool = single(":memory:").await;
-            migrator(&[TABLES, other, &sql]).run(&pool).await.unwrap();
-            let counts = (count(&pool, "child").await, count(&pool, "other").await);
-            assert_eq!(counts, (1, others), "{sql}");
-        }
-    });
+    for (step, children) in [
+        (format!("{save} {REBUILD} {restore}"), 1),
+        (format!("{save} {REBUILD} {rebuild_child} {restore}"), 1),
+        (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
+        (
+            format!("{save} {REBUILD} DELETE FROM child; {restore} WHERE false"),
+            0,
+        ),
+        (
+            format!("{save} DROP TABLE IF EXISTS temp.parent; {restore} WHERE false"),
+            1,
+        ),
+        (
+            format!("{save} {REBUILD} INSERT INTO child SELECT NULL FROM parent"),
+            2,
+        ),
+    ] {
+        assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
+    }
+    let error = children_after(&format!("{save} {REBUILD} {restore} WHERE false")).unwrap_err();
+    assert!(error.starts_with("restore only 0 of the 1 rows"), "{error}");
+    let joined = format!("{save} {restore} JOIN parent USING (id)");
+    let error = children_after(&joined).unwrap_err();
+    assert!(error.starts_with("duplicate every row of child"), "{error}");
 }
 
 #[test]
@@ -323,11 +374,10 @@ fn a_step_restores_a_grandchild_after_it_has_dropped_both_ancestors() {
 fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
     let save = "CREATE TABLE saved AS SELECT * FROM child";
     let restore = "INSERT INTO child SELECT * FROM saved;";
-    let from_parent = "INSERT INTO child SELECT id FROM parent";
     let merge = format!("DELETE FROM child; {restore} {restore}");
     block_on(async {
         let pool = single(":memory:").await;
-        let steps = migrator(&[TABLES, save, REBUILD, restore, from_parent, &merge]);
+        let steps = migrator(&[TABLES, save, REBUILD, restore, &merge]);
         let error = steps.run(&pool).await.unwrap_err();
         assert!(error.to_string().contains("empty that table"), "{error}");
         assert_eq!(count(&pool, "child").await, 1);

@@ -1,0 +1,257 @@
+//! Keeps child rows while a migration step rebuilds their parent table.
+//!
+//! With foreign keys on, SQLite's `DROP TABLE` deletes the child rows. Most rebuilds assume that
+//! they are off, so the drop runs with them off. Other steps expect the deletion, and restore the
+//! rows from a copy. Their old rows have to go, or each would exist twice.
+//!
+//! The text of a step cannot prove which kind it is. So the only rows that are ever deleted are
+//! those of a table that the step restores, and the step fails unless as many come back.
+
+mod outline;
+
+use ringlite_replica::rows::Value;
+use ringlite_syntax::literal::quoted;
+
+use self::outline::{Action, Outline};
+
+/// The tables that a deletion from the table `?1` reaches by cascade.
+const DESCENDANTS: &str = r#"
+    WITH RECURSIVE reached (name) AS (
+        VALUES (?1)
+        UNION SELECT lower(child.name)
+        FROM reached, main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
+        WHERE child.type = 'table' AND on_delete = 'CASCADE' AND lower("table") = reached.name
+    )
+    SELECT name FROM reached WHERE name <> ?1"#;
+const CASCADING_PARENTS: &str =
+    "SELECT \"table\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
+const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'main') \
+    WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
+    OR upper(type) <> 'INTEGER' \
+    OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
+const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
+const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
+
+/// The open transaction of a migration step.
+pub trait StepTransaction {
+    /// The error of its front end.
+    type Error;
+
+    /// Runs one statement, and returns the values of all its rows.
+    fn values(
+        &self,
+        sql: &str,
+        parameters: Vec<Value>,
+    ) -> impl Future<Output = Result<Vec<Value>, Self::Error>>;
+
+    /// The error with which the step fails for this reason.
+    fn rejection(reason: String) -> Self::Error;
+}
+
+/// The circumstances in which a statement of a step runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepContext {
+    /// Whether SQLite would have foreign keys on. It ignores the PRAGMA within a transaction.
+    pub sqlite_cascades: bool,
+    /// Whether a `DROP TABLE` keeps child rows even if the step does not rebuild that table.
+    pub keeps_children: bool,
+    /// Whether the statement has its transaction to itself.
+    pub autocommits: bool,
+}
+
+/// A table that was emptied for its restore.
+struct Restore {
+    table: String,
+    rows: i64,
+    /// The statement after which it must have them again.
+    place: usize,
+}
+
+/// Surrounds each statement of a step with [`Rebuilds::before`] and [`Rebuilds::after`].
+pub struct Rebuilds {
+    outline: Outline,
+    restores: Vec<Restore>,
+    /// Whether foreign keys are off only for the running statement.
+    has_switched_off: bool,
+    /// If that copies rows into a child table: their number before it.
+    rows_before: Option<i64>,
+}
+
+impl Rebuilds {
+    /// For a step with these statements.
+    pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
+        Self {
+            outline: Outline::new(statements),
+            restores: Vec::new(),
+            has_switched_off: false,
+            rows_before: None,
+        }
+    }
+
+    /// The table that the statement at this place drops.
+    pub fn dropped_table(&self, place: usize) -> Option<&str> {
+        match self.outline.action(place) {
+            Action::Drop { table, .. } => Some(table),
+            _ => None,
+        }
+    }
+
+    /// Prepares for the statement at this place.
+    ///
+    /// # Errors
+    /// Those of the transaction.
+    pub async fn before<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        place: usize,
+        context: StepContext,
+    ) -> Result<(), T::Error> {
+        (self.has_switched_off, self.rows_before) = (false, None);
+        if self.dropped_table(place).is_some() {
+            if context.sqlite_cascades {
+                self.empty_restored_children(tx, place).await?;
+            }
+            // If the table was renamed in this transaction, the node keeps the rows, and also
+            // directs their foreign keys to the replacement.
+            let rebuild = self.outline.rebuild(place);
+            let is_left_to_node = (rebuild.as_ref())
+                .is_some_and(|it| it.rename.is_some() && !it.is_split && !context.autocommits);
+            if (rebuild.is_some() || context.keeps_children) && !is_left_to_node {
+                self.has_switched_off = switch_off(tx).await?;
+            }
+        } else if self.outline.begins_rebuild(place) {
+            // It does so only if foreign keys are on by default, or were off in the transaction.
+            let were_on = switch_off(tx).await?;
+            switch_on_if(tx, were_on).await?;
+        } else if let Some(table) = self.outline.first_copy_into(place)
+            && context.sqlite_cascades
+            && !names(tx, CASCADING_PARENTS, table).await?.is_empty()
+        {
+            self.rows_before = Some(count(tx, &in_main(table)).await?).filter(|rows| *rows > 0);
+        }
+        Ok(())
+    }
+
+    /// Follows the statement at this place, if it has succeeded.
+    ///
+    /// # Errors
+    /// The step has lost or duplicated child rows, and must be rolled back.
+    pub async fn after<T: StepTransaction>(&self, tx: &T, place: usize) -> Result<(), T::Error> {
+        switch_on_if(tx, self.has_switched_off).await?;
+        for Restore { table, rows, .. } in self.restores.iter().filter(|it| it.place == place) {
+            let restored = count(tx, &in_main(table)).await?;
+            if restored < *rows {
+                return Err(T::rejection(format!(
+                    "it would restore only {restored} of the {rows} rows of {table}. If the others \
+                     are meant to go, add DELETE FROM {table} after the DROP. Otherwise remove the \
+                     restore: Ringlite keeps the child rows of a rebuilt table"
+                )));
+            }
+        }
+        if let Some((table, rows)) = self.outline.first_copy_into(place).zip(self.rows_before)
+            && has_each_row_twice(tx, table, rows).await?
+        {
+            return Err(T::rejection(format!(
+                "it would duplicate every row of {table}. If it restores them after a rebuild, \
+                 empty that table first: Ringlite keeps the child rows of a rebuilt table"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn empty_restored_children<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        place: usize,
+    ) -> Result<(), T::Error> {
+        let Action::Drop { table, schema } = self.outline.action(place) else {
+            return Ok(());
+        };
+        let is_main = match schema {
+            Some(schema) => schema == "main",
+            None => names(tx, COLUMNS_IN_TEMP, table).await?.is_empty(),
+        };
+        if !is_main || names(tx, COLUMNS_IN_MAIN, table).await?.is_empty() {
+            return Ok(());
+        }
+        for child in names(tx, DESCENDANTS, table).await? {
+            let Some(last) = self.outline.last_restore(place, table, &child) else {
+                continue;
+            };
+            // The drop of another of its ancestors may have emptied it already.
+            let rows = count(tx, &in_main(&child)).await?;
+            if rows > 0 {
+                let delete = format!("DELETE FROM {}", in_main(&child));
+                let were_on = switch_off(tx).await?;
+                tx.values(&delete, Vec::new()).await?;
+                switch_on_if(tx, were_on).await?;
+                // An earlier attempt may have been rolled back.
+                (self.restores).retain(|it| it.place != last);
+                self.restores.push(Restore {
+                    table: child,
+                    rows,
+                    place: last,
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether foreign keys were on.
+async fn switch_off<T: StepTransaction>(tx: &T) -> Result<bool, T::Error> {
+    let were_on = tx.values("PRAGMA foreign_keys", Vec::new()).await? == [Value::Integer(1)];
+    if were_on {
+        tx.values("PRAGMA foreign_keys = OFF", Vec::new()).await?;
+    }
+    Ok(were_on)
+}
+
+async fn switch_on_if<T: StepTransaction>(tx: &T, were_on: bool) -> Result<(), T::Error> {
+    if were_on {
+        tx.values("PRAGMA foreign_keys = ON", Vec::new()).await?;
+    }
+    Ok(())
+}
+
+/// Rowids are not compared.
+async fn has_each_row_twice<T: StepTransaction>(
+    tx: &T,
+    table: &str,
+    rows_before: i64,
+) -> Result<bool, T::Error> {
+    if count(tx, &in_main(table)).await? != 2 * rows_before {
+        return Ok(false);
+    }
+    let columns = names(tx, COLUMNS_WITHOUT_ROWID, table).await?;
+    let columns = Vec::from_iter(columns.iter().map(|name| quoted(name))).join(", ");
+    let table = in_main(table);
+    let unpaired = format!("(SELECT 1 FROM {table} GROUP BY {columns} HAVING count(*) % 2)");
+    Ok(count(tx, &unpaired).await? == 0)
+}
+
+/// Runs a query about a table.
+async fn names<T: StepTransaction>(
+    tx: &T,
+    sql: &str,
+    table: &str,
+) -> Result<Vec<String>, T::Error> {
+    let values = tx.values(sql, vec![table.to_owned().into()]).await?;
+    let names = values.into_iter().filter_map(|value| match value {
+        Value::Text(name) => Some(name),
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
+async fn count<T: StepTransaction>(tx: &T, rows: &str) -> Result<i64, T::Error> {
+    let sql = format!("SELECT count(*) FROM {rows}");
+    Ok(match tx.values(&sql, Vec::new()).await?[..] {
+        [Value::Integer(count)] => count,
+        _ => 0,
+    })
+}
+
+fn in_main(table: &str) -> String {
+    format!("main.{}", quoted(table))
+}

@@ -1,0 +1,324 @@
+//! What the statements of a migration step do to tables, judging by their text.
+//!
+//! Names are in lower case, and without their schemas.
+
+use std::collections::BTreeSet;
+
+use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
+use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Create {
+        table: String,
+        has_rows: bool,
+    },
+    Insert(String),
+    Delete(String),
+    Rename {
+        from: String,
+        to: String,
+    },
+    Drop {
+        table: String,
+        schema: Option<String>,
+    },
+    TransactionControl,
+    Other,
+}
+
+#[derive(Debug)]
+struct Statement {
+    action: Action,
+    /// The names in its `FROM` clauses.
+    sources: BTreeSet<String>,
+}
+
+/// The statements that replace a dropped table with another one that has rows.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Rebuild {
+    /// The rename that has moved the old table out of the way, if it was not dropped first.
+    pub(super) rename: Option<usize>,
+    /// Whether a transaction may end between that and the drop.
+    pub(super) is_split: bool,
+}
+
+/// The statements of a step. Each is identified by its *place*, which counts from 0.
+pub(super) struct Outline(Vec<Statement>);
+
+impl Outline {
+    pub(super) fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
+        let outline = |sql| Statement {
+            action: action_of(sql).unwrap_or(Action::Other),
+            sources: sources_of(sql),
+        };
+        Self(statements.map(outline).collect())
+    }
+
+    pub(super) fn action(&self, place: usize) -> &Action {
+        &self.0[place].action
+    }
+
+    /// The rebuild to which the `DROP TABLE` at this place belongs.
+    pub(super) fn rebuild(&self, place: usize) -> Option<Rebuild> {
+        let Action::Drop { table, .. } = self.action(place) else {
+            return None;
+        };
+        if self.0[place..].iter().any(|later| later.fills(table)) {
+            return Some(Rebuild {
+                rename: None,
+                is_split: false,
+            });
+        }
+        let mut name = table;
+        for rename in (0..place).rev() {
+            match self.action(rename) {
+                Action::Rename { from, to } if to == name => name = from,
+                _ => continue,
+            }
+            // A temporary name is used again for the next table, but is free in the end.
+            let mut later = self.0[rename..].iter();
+            let last = later.rfind(|it| it.fills(name) || it.frees(name));
+            if last.is_some_and(|it| it.fills(name)) {
+                let ends = |it: &Statement| it.action == Action::TransactionControl;
+                return Some(Rebuild {
+                    rename: Some(rename),
+                    is_split: self.0[rename..place].iter().any(ends),
+                });
+            }
+        }
+        None
+    }
+
+    /// Whether the statement renames a table to make room for its replacement.
+    pub(super) fn begins_rebuild(&self, place: usize) -> bool {
+        let mut rebuilds = (place..self.0.len()).filter_map(|drop| self.rebuild(drop));
+        matches!(self.action(place), Action::Rename { .. })
+            && rebuilds.any(|rebuild| rebuild.rename == Some(place))
+    }
+
+    /// The last statement that restores `child` from a copy that was made before the drop of
+    /// `parent` at `place`. `None` if there is none, or the step itself removes the rows first.
+    pub(super) fn last_restore(&self, place: usize, parent: &str, child: &str) -> Option<usize> {
+        let mut copies = BTreeSet::new();
+        // The tables that would have the child rows which survive the drop.
+        let mut survivors = BTreeSet::from([child]);
+        let mut last = None;
+        for (at, statement) in self.0.iter().enumerate() {
+            let reads = |names: &BTreeSet<&str>| {
+                (statement.sources.iter()).any(|source| names.contains(source.as_str()))
+            };
+            let (reads_copy, reads_survivor) = (reads(&copies), reads(&survivors));
+            match &statement.action {
+                Action::Insert(table) if table == child && reads_copy => {
+                    last = (at > place && survivors.contains(child))
+                        .then_some(at)
+                        .or(last);
+                }
+                Action::Insert(table) | Action::Create { table, .. } => {
+                    if reads_copy || reads_survivor && at < place {
+                        copies.insert(table);
+                    } else if reads_survivor {
+                        survivors.insert(table);
+                    }
+                }
+                Action::Delete(table) | Action::Drop { table, .. } if at > place => {
+                    survivors.remove(table.as_str());
+                }
+                Action::Rename { from, to } => {
+                    if copies.remove(from.as_str()) {
+                        copies.insert(to);
+                    }
+                    if at > place && survivors.remove(from.as_str()) {
+                        survivors.insert(to);
+                    }
+                }
+                _ => {}
+            }
+            // The new parent may have a column that is computed from its children.
+            copies.retain(|name| ![parent, child].contains(name));
+        }
+        last
+    }
+
+    /// The table of an insert that is the first into it, and takes its rows from other tables.
+    pub(super) fn first_copy_into(&self, place: usize) -> Option<&str> {
+        let Statement { action, sources } = &self.0[place];
+        let Action::Insert(table) = action else {
+            return None;
+        };
+        let copies = !sources.is_empty() && !sources.contains(table);
+        (copies && self.0[..place].iter().all(|it| it.action != *action)).then_some(table)
+    }
+}
+
+impl Statement {
+    /// Whether a table of this name has rows through it.
+    fn fills(&self, name: &str) -> bool {
+        match &self.action {
+            Action::Create { table, has_rows } => *has_rows && table == name,
+            Action::Insert(table) | Action::Rename { to: table, .. } => table == name,
+            _ => false,
+        }
+    }
+
+    fn frees(&self, name: &str) -> bool {
+        match &self.action {
+            Action::Drop { table, .. } | Action::Rename { from: table, .. } => table == name,
+            _ => false,
+        }
+    }
+}
+
+fn action_of(sql: &str) -> Option<Action> {
+    if controls_transaction(sql) {
+        return Some(Action::TransactionControl);
+    }
+    // Only what precedes a parenthesis, so as not to find a keyword in a column or a trigger.
+    let head = Vec::from_iter(tokens(sql).take_while(|word| *word != "(").take(12));
+    let table = || name_after(head.iter().copied(), "TABLE");
+    match &*first_keyword(sql).to_ascii_uppercase() {
+        "CREATE" => table().map(|(_, table)| Action::Create {
+            table,
+            has_rows: head.iter().any(|word| is_one_of(word, &["AS"])),
+        }),
+        "DROP" => table().map(|(schema, table)| Action::Drop { table, schema }),
+        "ALTER" => {
+            let mut pairs = head.windows(3);
+            let is_rename = |it: &&[&str]| is(it[0], "RENAME") && is(it[1], "TO");
+            let (to, (_, from)) = (name_of(pairs.find(is_rename)?[2]), table()?);
+            Some(Action::Rename { from, to })
+        }
+        "INSERT" | "REPLACE" | "WITH" => Some(Action::Insert(name_after(tokens(sql), "INTO")?.1)),
+        "DELETE" => Some(Action::Delete(name_after(tokens(sql), "FROM")?.1)),
+        _ => None,
+    }
+}
+
+/// The schema and the name that follow the first use of a keyword.
+fn name_after<'a>(
+    words: impl Iterator<Item = &'a str>,
+    keyword: &str,
+) -> Option<(Option<String>, String)> {
+    let rest = words.skip_while(|word| !is(word, keyword)).skip(1);
+    let mut rest = rest.skip_while(|word| is_one_of(word, &["IF", "NOT", "EXISTS"]));
+    match [rest.next(), rest.next(), rest.next()] {
+        [schema, Some("."), name] => Some((schema.map(name_of), name_of(name?))),
+        [name, ..] => Some((None, name_of(name?))),
+    }
+}
+
+fn sources_of(sql: &str) -> BTreeSet<String> {
+    let (mut sources, mut is_after_from) = (BTreeSet::new(), false);
+    for (before, name) in tokens(sql).zip(tokens(sql).skip(1)) {
+        is_after_from = is(before, "FROM") || is_after_from && !is(before, "SELECT");
+        if is_after_from && is_one_of(before, &["FROM", "JOIN", ",", "."]) {
+            sources.insert(name_of(name));
+        }
+    }
+    sources
+}
+
+fn name_of(token: &str) -> String {
+    unquoted(token).to_ascii_lowercase()
+}
+
+fn is(word: &str, keyword: &str) -> bool {
+    word.eq_ignore_ascii_case(keyword)
+}
+
+#[cfg(test)]
+mod tests {
+    use ringlite_syntax::statement_text::statement_texts;
+
+    use super::*;
+
+    /// The outline, and the place of the first drop.
+    fn outline(sql: &str) -> (Outline, usize) {
+        let outline = Outline::new(statement_texts(sql));
+        let is_drop = |it: &Statement| matches!(it.action, Action::Drop { .. });
+        let place = outline.0.iter().position(is_drop).unwrap();
+        (outline, place)
+    }
+
+    #[test]
+    fn a_table_is_rebuilt_if_its_name_gets_rows_again() {
+        for (sql, expected) in [
+            ("ALTER TABLE main.copy RENAME TO [my t];", true),
+            (
+                "INSERT OR IGNORE INTO main.'My T' (a) SELECT a FROM b",
+                true,
+            ),
+            ("/* back */ REPLACE INTO `my t` VALUES (1)", true),
+            ("CREATE TABLE IF NOT EXISTS \"My T\" AS SELECT 1", true),
+            ("CREATE TABLE \"My T\" (a AS (1))", false),
+            ("ALTER TABLE other RENAME a TO \"My T\"", false),
+            ("ALTER TABLE \"My T\" RENAME TO other", false),
+            ("INSERT INTO other SELECT * FROM \"My T\"", false),
+        ] {
+            let (outline, place) = outline(&format!("drop table if exists main.\"My T\"; {sql}"));
+            assert_eq!(outline.rebuild(place).is_some(), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_table_that_was_renamed_is_rebuilt_if_its_former_name_is_taken() {
+        let rebuild = |middle: &str| {
+            let (outline, place) =
+                outline(&format!("ALTER TABLE a RENAME TO b; {middle} DROP TABLE b"));
+            outline.rebuild(place).map(|it| (it.rename, it.is_split))
+        };
+        let (fill, free) = ("INSERT INTO a VALUES (1);", "ALTER TABLE a RENAME TO c;");
+        assert_eq!(rebuild(fill), Some((Some(0), false)));
+        assert_eq!(rebuild(&format!("{fill} END;")), Some((Some(0), true)));
+        assert_eq!(rebuild(&format!("{fill} {free}")), None);
+        assert_eq!(rebuild(""), None);
+    }
+
+    #[test]
+    fn only_an_insert_from_an_earlier_copy_is_a_restore() {
+        let (save, restore) = (
+            "CREATE TABLE b AS SELECT * FROM c;",
+            "INSERT INTO c SELECT * FROM b;",
+        );
+        let seed = "INSERT INTO c SELECT id FROM p;";
+        let replace = |name| format!("DROP TABLE {name}; ALTER TABLE b RENAME TO {name};");
+        let rebuild_child = "CREATE TABLE n AS SELECT * FROM c; DROP TABLE c;
+            ALTER TABLE n RENAME TO c;";
+        for (before, after, expected) in [
+            (save, restore, true),
+            (
+                "INSERT INTO b SELECT c.* FROM p JOIN main.c;",
+                restore,
+                true,
+            ),
+            (
+                "WITH w AS (SELECT * FROM p, c) INSERT INTO b SELECT * FROM w;",
+                restore,
+                true,
+            ),
+            (
+                &format!("{save} ALTER TABLE b RENAME TO d;"),
+                "REPLACE INTO c SELECT * FROM d",
+                true,
+            ),
+            (save, &format!("{rebuild_child} {restore}"), true),
+            (save, &format!("DELETE FROM c; {restore}"), false),
+            (
+                save,
+                &format!("DROP TABLE c; CREATE TABLE c (a); {restore}"),
+                false,
+            ),
+            (save, seed, false),
+            (save, &format!("ALTER TABLE b RENAME TO p; {seed}"), false),
+            (save, &format!("{} {seed}", replace("c")), false),
+            ("", &format!("{save} {restore}"), false),
+            ("CREATE TABLE b (id REFERENCES c);", restore, false),
+            ("INSERT INTO b SELECT a, c, d.c FROM d;", restore, false),
+        ] {
+            let (outline, place) = outline(&format!("{before} DROP TABLE p; {after}"));
+            let found = outline.last_restore(place, "p", "c");
+            assert_eq!(found.is_some(), expected, "{before} {after}");
+        }
+    }
+}

@@ -20,8 +20,8 @@ use sqlx_core::sql_str::SqlStr;
 use sqlx_core::transaction::{Transaction, TransactionManager};
 
 use crate::backend::Backend;
-use crate::error::database_error;
-use crate::plan::{Plan, plan};
+use crate::error::{database_error, is_retryable};
+use crate::plan::{Plan, StepKind, plan};
 use crate::session::Session;
 use crate::{Ringlite, RingliteConnectOptions};
 
@@ -175,28 +175,47 @@ impl RingliteConnection {
     pub(crate) async fn write(&mut self, work: Work) -> Result<Reply, Error> {
         self.queue(Operation::Run(work));
         let reply = self.settle().await;
-        self.show_to_caller(reply, self.depth)
+        self.show_to_caller(reply)
     }
 
     /// Runs work that is cancelled if this future is dropped.
     pub(crate) async fn read(&mut self, work: Work) -> Result<Reply, Error> {
         drop(self.settle().await);
         let reply = self.session.run(work).await;
-        self.show_to_caller(reply, self.depth)
+        self.show_to_caller(reply)
     }
 
-    /// An error reports the loss of a transaction that a `BEGIN` statement has opened. Within
-    /// `depth` of sqlx's own transactions, statements fail until the outermost has ended.
-    fn show_to_caller(
-        &mut self,
-        reply: Result<Reply, Error>,
-        depth: usize,
-    ) -> Result<Reply, Error> {
+    /// If SQLite rolls back a transaction that a `BEGIN` statement has opened, later statements
+    /// autocommit. After a loss that only a cluster has, they fail until the caller ends it. Within
+    /// sqlx's own transactions, they always do.
+    fn show_to_caller(&mut self, reply: Result<Reply, Error>) -> Result<Reply, Error> {
         self.replied = reply.is_ok().then(Instant::now);
-        if reply.is_err() && depth == 0 {
+        if self.depth == 0 && reply.as_ref().is_err_and(|error| !is_retryable(error)) {
             self.session.forget_loss();
         }
         reply
+    }
+
+    /// Runs a statement that begins, commits or rolls back a whole transaction. Afterwards the
+    /// caller no longer takes a lost transaction for open.
+    pub(crate) async fn control(&mut self, work: Work, kind: StepKind) -> Result<(), Error> {
+        drop(self.settle().await);
+        let is_own = self.depth == 0;
+        if is_own && kind == StepKind::Begin {
+            self.session.forget_loss();
+        }
+        let result = self.write(work).await.map(drop);
+        if !is_own || !self.session.backend().session.is_aborted() {
+            return result;
+        }
+        self.session.forget_loss();
+        result.or_else(|error| {
+            if kind == StepKind::Rollback {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 }
 
@@ -233,7 +252,10 @@ impl TransactionManager for RingliteTransactionManager {
         connection.depth += 1;
         connection.queue(Operation::Begin(connection.depth, sql));
         let reply = connection.settle().await;
-        (connection.show_to_caller(reply, connection.depth - 1)).map(drop)
+        if connection.depth == 1 && reply.is_err() {
+            connection.session.forget_loss();
+        }
+        connection.show_to_caller(reply).map(drop)
     }
 
     async fn commit(connection: &mut RingliteConnection) -> Result<(), Error> {

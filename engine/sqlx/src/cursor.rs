@@ -110,6 +110,11 @@ impl<'c> Cursor<'c> {
                 self.changes = Some(executed.changes);
                 return Ok(());
             }
+            (StepKind::Begin | StepKind::Commit | StepKind::Rollback, _) => {
+                self.connection.control(Work::Execute(source), kind).await?;
+                self.changes = Some(0);
+                return Ok(());
+            }
             (StepKind::Select, Wanted::Everything) => self.read_start(source).await?,
             (StepKind::Select, Wanted::FirstRow) => {
                 let limit = RowLimit::FIRST_ROW;

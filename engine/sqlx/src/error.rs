@@ -77,6 +77,10 @@ impl DatabaseError for RingliteError {
     }
 }
 
+pub(crate) fn is_retryable(error: &sqlx_core::Error) -> bool {
+    RingliteError::of(error).is_some_and(RingliteError::is_retryable)
+}
+
 pub(crate) fn is_not_leader(error: &sqlx_core::Error) -> bool {
     RingliteError::of(error).is_some_and(|it| matches!(it.error, Error::NotLeader { .. }))
 }

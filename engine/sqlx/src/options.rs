@@ -20,7 +20,7 @@ use sqlx_sqlite::{SqliteAutoVacuum, SqliteLockingMode};
 use crate::RingliteConnection;
 use crate::backend::Backend;
 use crate::error::database_error;
-use crate::url::{self, Location, Mode, Parsed};
+use crate::url::{self, Location, Mode, Parsed, Temporary};
 
 /// How to connect: parse a URL, or convert a `ringlite::Database` of a node that the application
 /// has started. The database is created if it does not exist.
@@ -48,15 +48,32 @@ pub struct RingliteConnectOptions {
     pub(crate) closing_pragmas: Vec<String>,
     pub(crate) plans_max: usize,
     pub(crate) log_settings: LogSettings,
-    /// Connections are forks of this session, so they share its node or its network connection.
-    template: Arc<OnceCell<Backend>>,
+    template: Template,
+}
+
+/// Connections are forks of this session, so they share its node or its network connection.
+#[derive(Default)]
+struct Template {
+    backend: Arc<OnceCell<Backend>>,
+    /// Whether a clone of the options shares it too.
+    is_shared: bool,
+}
+
+impl Clone for Template {
+    fn clone(&self) -> Self {
+        let backend = self.is_shared.then(|| Arc::clone(&self.backend));
+        Self {
+            backend: backend.unwrap_or_default(),
+            is_shared: self.is_shared,
+        }
+    }
 }
 
 #[derive(Clone)]
 enum Source {
     Url(Location),
     Database(Database),
-    Temporary(Option<String>),
+    Temporary(Temporary),
     /// The error of a file name.
     Invalid(String),
 }
@@ -71,7 +88,7 @@ impl RingliteConnectOptions {
     /// The options of a new temporary database.
     pub fn new() -> Self {
         Self {
-            source: Source::Temporary(None),
+            source: Source::Temporary(Temporary::Private),
             filename: ":memory:".into(),
             is_in_memory: false,
             shares_cache: false,
@@ -83,13 +100,16 @@ impl RingliteConnectOptions {
             closing_pragmas: Vec::new(),
             plans_max: 100,
             log_settings: LogSettings::default(),
-            template: Arc::default(),
+            template: Template::default(),
         }
     }
 
     pub(crate) fn with_url(mut self, url: Parsed) -> Self {
         self.source = match url {
-            Parsed::Temporary(name) => Source::Temporary(name),
+            Parsed::Temporary(temporary) => {
+                self.filename = temporary.name().unwrap_or(":memory:").into();
+                Source::Temporary(temporary)
+            }
             Parsed::Stored(location, mode) => {
                 self.filename = location.database().into();
                 self.creates &= mode == Mode::Create;
@@ -99,18 +119,38 @@ impl RingliteConnectOptions {
                 Source::Url(location)
             }
         };
+        self.with_new_template()
+    }
+
+    /// It must follow each change of the database.
+    fn with_new_template(mut self) -> Self {
+        self.template = Template {
+            backend: Arc::default(),
+            is_shared: self.temporary() != Some(Temporary::Private),
+        };
         self
+    }
+
+    fn temporary(&self) -> Option<Temporary> {
+        let name = || Temporary::Named(self.filename.to_string_lossy().into_owned());
+        match &self.source {
+            Source::Temporary(temporary) => Some(temporary.clone()),
+            _ if self.is_in_memory && self.shares_cache => Some(name()),
+            _ => self.is_in_memory.then_some(Temporary::Private),
+        }
     }
 
     /// Chooses the database by a URL, or `:memory:`. With the path of a file, connecting fails.
     #[must_use]
     pub fn filename(mut self, url: impl AsRef<Path>) -> Self {
-        match url::parse(&url.as_ref().to_string_lossy()) {
+        let text = url.as_ref().to_string_lossy();
+        match url::parse(&text) {
+            _ if text == ":memory:" => self.source = Source::Temporary(Temporary::Private),
             Ok(parsed) => self = self.with_url(parsed),
             Err(what) => self.source = Source::Invalid(what),
         }
-        (self.filename, self.template) = (url.as_ref().to_owned(), Arc::default());
-        self
+        self.filename = url.as_ref().to_owned();
+        self.with_new_template()
     }
 
     /// The argument of [`filename`](Self::filename), or else the name of the database.
@@ -120,24 +160,27 @@ impl RingliteConnectOptions {
 
     /// Whether to use a temporary database in place of the one that is named.
     #[must_use]
-    pub fn in_memory(mut self, is_in_memory: bool) -> Self {
-        self.is_in_memory = is_in_memory;
-        if !matches!(self.source, Source::Temporary(_)) {
-            self.template = Arc::default();
-        }
-        self
+    pub fn in_memory(self, is_in_memory: bool) -> Self {
+        self.change_sharing(|options| options.is_in_memory = is_in_memory)
     }
 
     /// Whether [`in_memory`](Self::in_memory) options with the same file name share their database.
     #[must_use]
     pub fn shared_cache(self, shares_cache: bool) -> Self {
-        Self {
-            shares_cache,
-            ..self
+        self.change_sharing(|options| options.shares_cache = shares_cache)
+    }
+
+    fn change_sharing(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        let before = self.temporary();
+        change(&mut self);
+        match self.temporary() == before {
+            true => self,
+            false => self.with_new_template(),
         }
     }
 
-    /// Whether a missing database is created. Unlike in the SQLite driver, the default is true.
+    /// Whether a missing database is created, unless the options are read-only. Unlike in the
+    /// SQLite driver, the default is true.
     #[must_use]
     pub fn create_if_missing(self, creates: bool) -> Self {
         Self { creates, ..self }
@@ -157,10 +200,16 @@ impl RingliteConnectOptions {
         Self { plans_max, ..self }
     }
 
-    /// Runs `PRAGMA name = value` on each connection. Both are SQL, and are not quoted.
+    /// Runs `PRAGMA name = value` on each connection. Both are SQL, and are not quoted. The
+    /// names `busy_timeout`, `journal_mode`, `page_size` and `synchronous` stand for those methods.
     #[must_use]
     pub fn pragma(mut self, name: impl fmt::Display, value: impl fmt::Display) -> Self {
-        self.pragmas.push(format!("PRAGMA {name} = {value}"));
+        let (name, value) = (name.to_string().to_ascii_lowercase(), value.to_string());
+        match (&*name, value.parse()) {
+            ("busy_timeout", Ok(ms)) => self.busy_timeout = Some(Duration::from_millis(ms)),
+            ("journal_mode" | "page_size" | "synchronous", _) => {}
+            _ => self.pragmas.push(format!("PRAGMA {name} = {value}")),
+        }
         self
     }
 
@@ -220,15 +269,19 @@ impl RingliteConnectOptions {
     }
 
     async fn open_template(&self) -> Result<Backend, Error> {
+        let creates = self.creates && self.query_only() != Some(true);
         match &self.source {
-            Source::Temporary(name) => Backend::temporary(name.clone()).await,
-            _ if self.is_in_memory => {
-                let name = self.filename.to_string_lossy().into_owned();
-                Backend::temporary(self.shares_cache.then_some(name)).await
+            Source::Url(location) if !self.is_in_memory => {
+                Backend::connect(location.clone(), creates).await
             }
-            Source::Url(location) => Backend::connect(location.clone(), self.creates).await,
-            Source::Database(database) => Ok(Backend::embedded(database)),
-            Source::Invalid(what) => Err(Error::Configuration(what.as_str().into())),
+            Source::Database(database) if !self.is_in_memory => Ok(Backend::embedded(database)),
+            Source::Invalid(what) if !self.is_in_memory => {
+                Err(Error::Configuration(what.as_str().into()))
+            }
+            _ => {
+                let temporary = self.temporary().unwrap_or(Temporary::Private);
+                Backend::temporary(temporary.name().map(str::to_owned)).await
+            }
         }
     }
 }
@@ -240,6 +293,7 @@ impl From<Database> for RingliteConnectOptions {
             source: Source::Database(database),
             ..Self::new()
         }
+        .with_new_template()
     }
 }
 
@@ -261,10 +315,12 @@ impl ConnectOptions for RingliteConnectOptions {
 
     /// It omits the login, TLS and the node's settings.
     fn to_url_lossy(&self) -> Url {
+        if let Some(temporary) = self.temporary() {
+            let name = temporary.name().unwrap_or(":memory:");
+            let url = Url::parse(&format!("sqlite:{name}?mode=memory"));
+            return url.unwrap_or_else(|_| Url::parse("sqlite::memory:").expect("it is a URL"));
+        }
         let (name, query) = match &self.source {
-            source if self.is_in_memory || matches!(source, Source::Temporary(_)) => {
-                return Url::parse("sqlite::memory:").expect("it is a URL");
-            }
             Source::Url(location) => (location.database(), location.query()),
             Source::Database(database) => (database.name(), String::new()),
             _ => ("", String::new()),
@@ -279,10 +335,13 @@ impl ConnectOptions for RingliteConnectOptions {
     }
 
     async fn connect(&self) -> Result<RingliteConnection, Error> {
-        let template = self
-            .template
-            .get_or_try_init(|| self.open_template())
-            .await?;
+        // The options must not keep a named temporary database.
+        let own = OnceCell::new();
+        let template = match self.temporary() {
+            Some(Temporary::Named(_)) => &own,
+            _ => &*self.template.backend,
+        };
+        let template = template.get_or_try_init(|| self.open_template()).await?;
         let backend = template.fork(template.session.settings(), |options| {
             options.declares_types = true;
             if let Some(timeout) = self.busy_timeout {

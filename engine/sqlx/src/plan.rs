@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
-use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::statement_text::{ends_transaction, first_keyword};
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use sqlx_core::Error;
 
@@ -27,6 +27,10 @@ pub(crate) enum StepKind {
     Select,
     Write,
     WriteReturning,
+    Begin,
+    Commit,
+    /// That of a whole transaction.
+    Rollback,
     /// It may have rows, as a PRAGMA does.
     Other,
 }
@@ -48,7 +52,7 @@ pub(crate) fn plan(sql: &str) -> Result<Plan, Error> {
             StatementKind::Select => StepKind::Select,
             _ if text.has_returning() => StepKind::WriteReturning,
             StatementKind::Insert | StatementKind::Change => StepKind::Write,
-            _ => StepKind::Other,
+            _ => control_kind(text.sql()).unwrap_or(StepKind::Other),
         };
         Ok(Step {
             sql: text.sql().into(),
@@ -57,6 +61,15 @@ pub(crate) fn plan(sql: &str) -> Result<Plan, Error> {
         })
     });
     steps.collect()
+}
+
+fn control_kind(sql: &str) -> Option<StepKind> {
+    match &*first_keyword(sql).to_ascii_uppercase() {
+        "BEGIN" => Some(StepKind::Begin),
+        "COMMIT" | "END" => Some(StepKind::Commit),
+        "ROLLBACK" if ends_transaction(sql) => Some(StepKind::Rollback),
+        _ => None,
+    }
 }
 
 fn position_of(name: &str) -> Option<usize> {

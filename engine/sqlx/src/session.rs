@@ -84,6 +84,7 @@ impl Session {
     pub(crate) async fn begin(&self, level: usize, statement: Option<SqlStr>) -> Result<(), Error> {
         match (level, statement) {
             (1, statement) => {
+                self.forget_loss();
                 let sql = statement.as_ref().map_or("BEGIN", SqlStr::as_str);
                 match self.execute(sql).await {
                     // It returns rows, or is empty.

@@ -113,7 +113,7 @@ fn test_location(name: &str) -> Result<Option<Location>, Error> {
 impl TestSupport for Ringlite {
     async fn test_context(arguments: &TestArgs) -> Result<TestContext<Self>, Error> {
         let db_name = Self::db_name(arguments).trim_start_matches('_').to_owned();
-        let mut connect_opts = RingliteConnectOptions::new();
+        let mut connect_opts: RingliteConnectOptions = "sqlite::memory:".parse()?;
         if let Some(location) = test_location(&db_name)? {
             // A test that fails leaves its database for inspection.
             if exists(location.clone()).await? {

@@ -2,18 +2,45 @@
 //! SQLite driver.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use percent_encoding::percent_decode_str;
 use ringlite_session::Target;
 
 const PORT_DEFAULT: u16 = 9001;
+/// As in the SQLite driver.
+const GENERATED: &str = "file:sqlx-in-memory-";
 const FORMS: &str = "ringlite://HOST,HOST/DATABASE or ringlite:///DATABASE?directory=DIRECTORY";
 
 /// The meaning of a URL.
 pub(crate) enum Parsed {
     Stored(Location, Mode),
-    /// An in-memory database. URLs with the same name share it.
-    Temporary(Option<String>),
+    Temporary(Temporary),
+}
+
+/// Who shares an in-memory database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Temporary {
+    /// The connections of one set of options, which keeps it.
+    Private,
+    /// Also the clones of those options, and whoever is told this name.
+    Generated(String),
+    /// All connections with this name. As in SQLite, it is deleted with the last one.
+    Named(String),
+}
+
+impl Temporary {
+    fn generate() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self::Generated(format!("{GENERATED}{}", NEXT.fetch_add(1, Relaxed)))
+    }
+
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Private => None,
+            Self::Generated(name) | Self::Named(name) => Some(name),
+        }
+    }
 }
 
 /// The parameter `mode` of the SQLite driver.
@@ -63,6 +90,9 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
             mode,
         ));
     }
+    if path.starts_with(GENERATED) {
+        return Ok(Parsed::Temporary(Temporary::Generated(path.to_owned())));
+    }
     let is_anonymous = path == ":memory:" || path.is_empty() && mode == Mode::Memory;
     if !is_anonymous && path != "file::memory:" && mode != Mode::Memory {
         return Err(format!(
@@ -74,7 +104,10 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
         return Err("an in-memory database takes only mode=memory and cache".to_owned());
     }
     let is_shared = !is_anonymous && is_shared.unwrap_or(mode == Mode::Memory);
-    Ok(Parsed::Temporary(is_shared.then(|| path.to_owned())))
+    Ok(Parsed::Temporary(match is_shared {
+        true => Temporary::Named(path.to_owned()),
+        false => Temporary::generate(),
+    }))
 }
 
 /// The database that a `ringlite://` URL names.
@@ -185,7 +218,8 @@ mod tests {
     fn location(url: &str) -> Result<Location, String> {
         match parse(url)? {
             Parsed::Stored(location, _) => Ok(location),
-            Parsed::Temporary(name) => Err(format!("temporary {name:?}")),
+            Parsed::Temporary(Temporary::Named(name)) => Err(format!("temporary Some({name:?})")),
+            Parsed::Temporary(_) => Err("temporary None".to_owned()),
         }
     }
 

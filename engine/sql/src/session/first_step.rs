@@ -30,7 +30,8 @@ impl SqlSession {
         if self.options.is_transaction || self.was_borrowed {
             self.configuration.check_transaction_end(statement)?;
         }
-        if !statement.is_readonly() {
+        // SQLite counts the EXPLAIN of a write as a write, although it does not run it.
+        if !statement.is_readonly() && !statement.explains() {
             let watch = self.connection.watch();
             if !watch.may_write() {
                 return Err(Stop::NeedsWriteLock);

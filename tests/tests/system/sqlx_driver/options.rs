@@ -20,7 +20,9 @@ fn options_take_effect() {
             .unwrap_err();
         assert!(error.to_string().contains("app"), "{error}");
         assert_eq!(error.as_database_error().unwrap().code().unwrap(), "14");
+        options.clone().read_only(true).connect().await.unwrap_err();
         let mut first = options
+            .pragma("page_size", 32768)
             .auto_vacuum(SqliteAutoVacuum::Full)
             .connect()
             .await
@@ -112,6 +114,36 @@ fn each_parsed_url_has_one_temporary_database() {
                 .execute("DELETE FROM t")
                 .await
                 .unwrap();
+        }
+    });
+}
+
+#[test]
+fn temporary_databases_are_shared_as_in_sqlite() {
+    let creates = async |options: RingliteConnectOptions| {
+        let pool = RinglitePool::connect_with(options).await.unwrap();
+        (pool.execute("CREATE TABLE t (n)").await.is_ok(), pool)
+    };
+    block_on(async {
+        let private = RingliteConnectOptions::new().in_memory(true);
+        let both = [creates(private.clone()).await, creates(private).await];
+        assert!(both[0].0 && both[1].0);
+
+        let (_, pool) = creates("sqlite::memory:".parse().unwrap()).await;
+        let options = pool.connect_options();
+        for same in [
+            RingliteConnectOptions::clone(&options),
+            options.to_url_lossy().as_str().parse().unwrap(),
+            RingliteConnectOptions::new().filename(options.get_filename()),
+        ] {
+            assert!(!creates(same).await.0);
+        }
+
+        let named: RingliteConnectOptions = "sqlite:file:closed?mode=memory".parse().unwrap();
+        for _ in 0..2 {
+            let mut connection = named.connect().await.unwrap();
+            connection.execute("CREATE TABLE t (n)").await.unwrap();
+            connection.close().await.unwrap();
         }
     });
 }

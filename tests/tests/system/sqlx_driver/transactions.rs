@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_lite::future::poll_once;
 use ringlite_sqlx::{RingliteConnection, RingliteError};
-use sqlx::{Connection as _, Executor as _};
+use ringlite_tests::nodes::Nodes;
+use sqlx::{Connection as _, Executor as _, SqlSafeStr as _};
 
-use super::{in_both_modes, numbers, single};
+use super::{PROGRAM, block_on, in_both_modes, numbers, single};
 
 async fn insert(connection: &mut RingliteConnection, number: i64) -> sqlx::Result<()> {
     let insert = sqlx::query("INSERT OR ROLLBACK INTO t (n) VALUES (?)").bind(number);
@@ -63,10 +64,44 @@ fn a_rollback_that_only_a_dropped_write_has_seen_is_reported_to_the_next_stateme
         insert(&mut connection, 1).await.unwrap();
         if abandon_after(1, insert(&mut connection, 1)).await.is_none() {
             insert(&mut connection, 2).await.unwrap_err();
+            connection.execute("ROLLBACK").await.unwrap();
         }
         insert(&mut connection, 3).await.unwrap();
         drop(connection);
         assert_eq!(numbers(&pool).await, [3]);
+    });
+}
+
+#[test]
+fn the_rest_of_a_lost_transaction_that_sql_has_begun_fails_up_to_its_end() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let url = format!("ringlite://{}/app", nodes.nodes[0].address);
+    block_on(async {
+        let pool = single(&url).await;
+        let mut connection = pool.acquire().await.unwrap();
+        for (end, succeeds) in [("ROLLBACK", true), ("COMMIT", false), ("BEGIN; END", true)] {
+            connection.execute("BEGIN IMMEDIATE").await.unwrap();
+            nodes.kill(0);
+            nodes.restart(0);
+            for _ in 0..3 {
+                insert(&mut connection, 0).await.unwrap_err();
+            }
+            assert_eq!(connection.execute(end).await.is_ok(), succeeds, "{end}");
+            insert(&mut connection, end.len() as i64).await.unwrap();
+        }
+        drop(connection);
+        assert_eq!(numbers(&pool).await, [6, 8, 10]);
+    });
+}
+
+#[test]
+fn preparing_a_write_does_not_wait_for_the_write_lock() {
+    in_both_modes(async |url| {
+        let (pool, other) = (single(url).await, single(url).await);
+        let holder = pool.begin_with("BEGIN IMMEDIATE").await.unwrap();
+        other.prepare("DELETE FROM t".into_sql_str()).await.unwrap();
+        holder.commit().await.unwrap();
     });
 }
 

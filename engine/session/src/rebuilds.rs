@@ -4,16 +4,20 @@
 //! they are off, so the drop runs with them off. Other steps expect the deletion, and restore the
 //! rows from a copy. Their old rows have to go, or each would exist twice.
 //!
-//! The text of a step cannot prove which kind it is. So the only rows that are ever deleted are
-//! those of a table that the step restores, and the step fails unless as many come back.
+//! The text of a step cannot prove which kind it is. So old rows are deleted only together with
+//! the statement that restores them, which fails unless each comes back.
 
 mod outline;
+
+use std::collections::BTreeSet;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 
 use self::outline::{Action, Outline};
 
+/// The rows of a table from before the statement that restores it.
+const FORMER: &str = "temp.ringlite_former_rows";
 /// The tables that a deletion from the table `?1` reaches by cascade.
 const DESCENDANTS: &str = r#"
     WITH RECURSIVE reached (name) AS (
@@ -23,12 +27,23 @@ const DESCENDANTS: &str = r#"
         WHERE child.type = 'table' AND on_delete = 'CASCADE' AND lower("table") = reached.name
     )
     SELECT name FROM reached WHERE name <> ?1"#;
-const CASCADING_PARENTS: &str =
-    "SELECT \"table\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
+const CASCADING_COLUMNS: &str =
+    "SELECT \"from\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
 const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'main') \
     WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
     OR upper(type) <> 'INTEGER' \
     OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
+/// The columns by which a restored row is recognised. Its foreign keys may follow new keys of their
+/// parents, and its rowid may change unless the table has children.
+const COMPARED_COLUMNS: &str = r#"
+    SELECT name FROM pragma_table_info(?1, 'main')
+    WHERE name COLLATE NOCASE NOT IN (SELECT "from" FROM pragma_foreign_key_list(?1, 'main'))
+        AND (NOT pk OR upper(type) <> 'INTEGER'
+            OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1
+            OR EXISTS (
+                SELECT 1 FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main')
+                WHERE t.type = 'table' AND lower("table") = ?1
+            ))"#;
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
@@ -51,26 +66,19 @@ pub trait StepTransaction {
 /// The circumstances in which a statement of a step runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StepContext {
-    /// Whether SQLite would have foreign keys on. It ignores the PRAGMA within a transaction.
-    pub sqlite_cascades: bool,
+    /// Whether the step may count on a `DROP TABLE` to delete child rows.
+    pub expects_cascades: bool,
     /// Whether a `DROP TABLE` keeps child rows even if the step does not rebuild that table.
     pub keeps_children: bool,
     /// Whether the statement has its transaction to itself.
     pub autocommits: bool,
 }
 
-/// A table that was emptied for its restore.
-struct Restore {
-    table: String,
-    rows: i64,
-    /// The statement after which it must have them again.
-    place: usize,
-}
-
 /// Surrounds each statement of a step with [`Rebuilds::before`] and [`Rebuilds::after`].
 pub struct Rebuilds {
     outline: Outline,
-    restores: Vec<Restore>,
+    /// The statements that restore a table whose rows a drop has kept.
+    restores: BTreeSet<usize>,
     /// Whether foreign keys are off only for the running statement.
     has_switched_off: bool,
     /// If that copies rows into a child table: their number before it.
@@ -82,7 +90,7 @@ impl Rebuilds {
     pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
         Self {
             outline: Outline::new(statements),
-            restores: Vec::new(),
+            restores: BTreeSet::new(),
             has_switched_off: false,
             rows_before: None,
         }
@@ -108,8 +116,8 @@ impl Rebuilds {
     ) -> Result<(), T::Error> {
         (self.has_switched_off, self.rows_before) = (false, None);
         if self.dropped_table(place).is_some() {
-            if context.sqlite_cascades {
-                self.empty_restored_children(tx, place).await?;
+            if context.expects_cascades {
+                self.find_restores(tx, place).await?;
             }
             // If the table was renamed in this transaction, the node keeps the rows, and also
             // directs their foreign keys to the replacement.
@@ -119,13 +127,15 @@ impl Rebuilds {
             if (rebuild.is_some() || context.keeps_children) && !is_left_to_node {
                 self.has_switched_off = switch_off(tx).await?;
             }
+        } else if let Some(table) = self.restored_table(place) {
+            set_rows_aside(tx, table).await?;
         } else if self.outline.begins_rebuild(place) {
             // It does so only if foreign keys are on by default, or were off in the transaction.
             let were_on = switch_off(tx).await?;
             switch_on_if(tx, were_on).await?;
         } else if let Some(table) = self.outline.first_copy_into(place)
-            && context.sqlite_cascades
-            && !names(tx, CASCADING_PARENTS, table).await?.is_empty()
+            && context.expects_cascades
+            && !names(tx, CASCADING_COLUMNS, table).await?.is_empty()
         {
             self.rows_before = Some(count(tx, &in_main(table)).await?).filter(|rows| *rows > 0);
         }
@@ -138,15 +148,14 @@ impl Rebuilds {
     /// The step has lost or duplicated child rows, and must be rolled back.
     pub async fn after<T: StepTransaction>(&self, tx: &T, place: usize) -> Result<(), T::Error> {
         switch_on_if(tx, self.has_switched_off).await?;
-        for Restore { table, rows, .. } in self.restores.iter().filter(|it| it.place == place) {
-            let restored = count(tx, &in_main(table)).await?;
-            if restored < *rows {
-                return Err(T::rejection(format!(
-                    "it would restore only {restored} of the {rows} rows of {table}. If the others \
-                     are meant to go, add DELETE FROM {table} after the DROP. Otherwise remove the \
-                     restore: Ringlite keeps the child rows of a rebuilt table"
-                )));
-            }
+        if let Some(table) = self.restored_table(place)
+            && !has_its_rows_back(tx, table).await?
+        {
+            return Err(T::rejection(format!(
+                "it would omit or change rows of {table} when it restores them. Ringlite keeps the \
+                 child rows of a rebuilt table, so remove the restore. If the change is intended, \
+                 add DELETE FROM {table} after the DROP instead"
+            )));
         }
         if let Some((table, rows)) = self.outline.first_copy_into(place).zip(self.rows_before)
             && has_each_row_twice(tx, table, rows).await?
@@ -159,7 +168,14 @@ impl Rebuilds {
         Ok(())
     }
 
-    async fn empty_restored_children<T: StepTransaction>(
+    fn restored_table(&self, place: usize) -> Option<&str> {
+        match self.outline.action(place) {
+            Action::Insert(table) if self.restores.contains(&place) => Some(table),
+            _ => None,
+        }
+    }
+
+    async fn find_restores<T: StepTransaction>(
         &mut self,
         tx: &T,
         place: usize,
@@ -175,27 +191,41 @@ impl Rebuilds {
             return Ok(());
         }
         for child in names(tx, DESCENDANTS, table).await? {
-            let Some(last) = self.outline.last_restore(place, table, &child) else {
-                continue;
-            };
-            // The drop of another of its ancestors may have emptied it already.
-            let rows = count(tx, &in_main(&child)).await?;
-            if rows > 0 {
-                let delete = format!("DELETE FROM {}", in_main(&child));
-                let were_on = switch_off(tx).await?;
-                tx.values(&delete, Vec::new()).await?;
-                switch_on_if(tx, were_on).await?;
-                // An earlier attempt may have been rolled back.
-                (self.restores).retain(|it| it.place != last);
-                self.restores.push(Restore {
-                    table: child,
-                    rows,
-                    place: last,
-                });
+            if count(tx, &in_main(&child)).await? > 0 {
+                (self.restores).extend(self.outline.restore(place, table, &child));
             }
         }
         Ok(())
     }
+}
+
+/// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach.
+async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<(), T::Error> {
+    let keys = names(tx, CASCADING_COLUMNS, table).await?;
+    let keys = Vec::from_iter(keys.iter().map(|key| format!("{} NOTNULL", quoted(key))));
+    let rows = match keys.is_empty() {
+        true => in_main(table),
+        false => format!("{} WHERE {}", in_main(table), keys.join(" OR ")),
+    };
+    let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));
+    tx.values(&copy, Vec::new()).await?;
+    let were_on = switch_off(tx).await?;
+    tx.values(&format!("DELETE FROM {rows}"), Vec::new())
+        .await?;
+    switch_on_if(tx, were_on).await
+}
+
+/// Compares the table with [`FORMER`], and drops that.
+async fn has_its_rows_back<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
+    let columns = names(tx, COMPARED_COLUMNS, table).await?;
+    let columns = String::from_iter(columns.iter().map(|it| format!(", {}", quoted(it))));
+    let table = in_main(table);
+    let lost = format!("(SELECT 1{columns} FROM {FORMER} EXCEPT SELECT 1{columns} FROM {table})");
+    let has_enough = count(tx, &table).await? >= count(tx, FORMER).await?;
+    let is_whole = has_enough && count(tx, &lost).await? == 0;
+    tx.values(&format!("DROP TABLE {FORMER}"), Vec::new())
+        .await?;
+    Ok(is_whole)
 }
 
 /// Returns whether foreign keys were on.

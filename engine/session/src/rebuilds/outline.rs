@@ -14,7 +14,7 @@ pub(super) enum Action {
         has_rows: bool,
     },
     Insert(String),
-    Delete(String),
+    DeleteAll(String),
     Rename {
         from: String,
         to: String,
@@ -64,12 +64,6 @@ impl Outline {
         let Action::Drop { table, .. } = self.action(place) else {
             return None;
         };
-        if self.0[place..].iter().any(|later| later.fills(table)) {
-            return Some(Rebuild {
-                rename: None,
-                is_split: false,
-            });
-        }
         let mut name = table;
         for rename in (0..place).rev() {
             match self.action(rename) {
@@ -87,7 +81,11 @@ impl Outline {
                 });
             }
         }
-        None
+        let is_refilled = self.0[place..].iter().any(|later| later.fills(table));
+        is_refilled.then_some(Rebuild {
+            rename: None,
+            is_split: false,
+        })
     }
 
     /// Whether the statement renames a table to make room for its replacement.
@@ -97,23 +95,22 @@ impl Outline {
             && rebuilds.any(|rebuild| rebuild.rename == Some(place))
     }
 
-    /// The last statement that restores `child` from a copy that was made before the drop of
+    /// The first statement that restores `child` from a copy that was made before the drop of
     /// `parent` at `place`. `None` if there is none, or the step itself removes the rows first.
-    pub(super) fn last_restore(&self, place: usize, parent: &str, child: &str) -> Option<usize> {
+    pub(super) fn restore(&self, place: usize, parent: &str, child: &str) -> Option<usize> {
         let mut copies = BTreeSet::new();
         // The tables that would have the child rows which survive the drop.
         let mut survivors = BTreeSet::from([child]);
-        let mut last = None;
         for (at, statement) in self.0.iter().enumerate() {
             let reads = |names: &BTreeSet<&str>| {
                 (statement.sources.iter()).any(|source| names.contains(source.as_str()))
             };
             let (reads_copy, reads_survivor) = (reads(&copies), reads(&survivors));
             match &statement.action {
-                Action::Insert(table) if table == child && reads_copy => {
-                    last = (at > place && survivors.contains(child))
-                        .then_some(at)
-                        .or(last);
+                Action::Insert(table)
+                    if at > place && reads_copy && survivors.contains(&**table) =>
+                {
+                    return Some(at);
                 }
                 Action::Insert(table) | Action::Create { table, .. } => {
                     if reads_copy || reads_survivor && at < place {
@@ -122,7 +119,7 @@ impl Outline {
                         survivors.insert(table);
                     }
                 }
-                Action::Delete(table) | Action::Drop { table, .. } if at > place => {
+                Action::DeleteAll(table) | Action::Drop { table, .. } if at > place => {
                     survivors.remove(table.as_str());
                 }
                 Action::Rename { from, to } => {
@@ -138,7 +135,7 @@ impl Outline {
             // The new parent may have a column that is computed from its children.
             copies.retain(|name| ![parent, child].contains(name));
         }
-        last
+        None
     }
 
     /// The table of an insert that is the first into it, and takes its rows from other tables.
@@ -190,7 +187,9 @@ fn action_of(sql: &str) -> Option<Action> {
             Some(Action::Rename { from, to })
         }
         "INSERT" | "REPLACE" | "WITH" => Some(Action::Insert(name_after(tokens(sql), "INTO")?.1)),
-        "DELETE" => Some(Action::Delete(name_after(tokens(sql), "FROM")?.1)),
+        "DELETE" if !tokens(sql).any(|word| is(word, "WHERE")) => {
+            Some(Action::DeleteAll(name_after(tokens(sql), "FROM")?.1))
+        }
         _ => None,
     }
 }
@@ -210,9 +209,15 @@ fn name_after<'a>(
 
 fn sources_of(sql: &str) -> BTreeSet<String> {
     let (mut sources, mut is_after_from) = (BTreeSet::new(), false);
+    // The same for each enclosing parenthesis.
+    let mut outer = Vec::new();
     for (before, name) in tokens(sql).zip(tokens(sql).skip(1)) {
-        is_after_from = is(before, "FROM") || is_after_from && !is(before, "SELECT");
-        if is_after_from && is_one_of(before, &["FROM", "JOIN", ",", "."]) {
+        match before {
+            "(" => outer.push(is_after_from),
+            ")" => is_after_from = outer.pop().unwrap_or(false),
+            _ => is_after_from = is(before, "FROM") || is_after_from && !is(before, "SELECT"),
+        }
+        if is_after_from && is_one_of(before, &["FROM", "JOIN", ",", ".", "("]) {
             sources.insert(name_of(name));
         }
     }
@@ -273,6 +278,8 @@ mod tests {
         assert_eq!(rebuild(&format!("{fill} END;")), Some((Some(0), true)));
         assert_eq!(rebuild(&format!("{fill} {free}")), None);
         assert_eq!(rebuild(""), None);
+        let reuses = format!("{fill} DROP TABLE b; ALTER TABLE c RENAME TO b;");
+        assert_eq!(rebuild(&reuses), Some((Some(0), false)));
     }
 
     #[test]
@@ -309,6 +316,17 @@ mod tests {
                 &format!("DROP TABLE c; CREATE TABLE c (a); {restore}"),
                 false,
             ),
+            (save, &format!("DELETE FROM c WHERE a; {restore}"), true),
+            (
+                "INSERT INTO b SELECT * FROM (SELECT 1), (c);",
+                restore,
+                true,
+            ),
+            (
+                save,
+                "ALTER TABLE c RENAME TO d; INSERT INTO d SELECT * FROM b",
+                true,
+            ),
             (save, seed, false),
             (save, &format!("ALTER TABLE b RENAME TO p; {seed}"), false),
             (save, &format!("{} {seed}", replace("c")), false),
@@ -317,7 +335,7 @@ mod tests {
             ("INSERT INTO b SELECT a, c, d.c FROM d;", restore, false),
         ] {
             let (outline, place) = outline(&format!("{before} DROP TABLE p; {after}"));
-            let found = outline.last_restore(place, "p", "c");
+            let found = outline.restore(place, "p", "c");
             assert_eq!(found.is_some(), expected, "{before} {after}");
         }
     }

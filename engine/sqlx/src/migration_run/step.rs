@@ -260,7 +260,8 @@ impl<'a> Step<'a> {
             keeps_children |= !self.session.rows(&find).await?.is_empty();
         }
         let context = StepContext {
-            sqlite_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
+            // SQLite ignores the choices that were made within a transaction.
+            expects_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
             keeps_children,
             autocommits: is_wrapped,
         };

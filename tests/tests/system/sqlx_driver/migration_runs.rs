@@ -318,6 +318,10 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
         ALTER TABLE copy RENAME TO child;";
     for (step, children) in [
         (format!("{save} {REBUILD} {restore}"), 1),
+        (
+            format!("INSERT INTO child VALUES (NULL); {save} {REBUILD} {restore} WHERE id"),
+            2,
+        ),
         (format!("{save} {REBUILD} {rebuild_child} {restore}"), 1),
         (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
         (
@@ -336,7 +340,11 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
         assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
     }
     let error = children_after(&format!("{save} {REBUILD} {restore} WHERE false")).unwrap_err();
-    assert!(error.starts_with("restore only 0 of the 1 rows"), "{error}");
+    assert!(error.starts_with("omit or change rows of child"), "{error}");
+    let add = "ALTER TABLE child ADD v DEFAULT 'old';";
+    let changes = format!("{add} {save} {REBUILD} INSERT INTO child SELECT id, 'new' FROM saved");
+    let error = children_after(&changes).unwrap_err();
+    assert!(error.starts_with("omit or change rows of child"), "{error}");
     let joined = format!("{save} {restore} JOIN parent USING (id)");
     let error = children_after(&joined).unwrap_err();
     assert!(error.starts_with("duplicate every row of child"), "{error}");

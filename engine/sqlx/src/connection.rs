@@ -21,7 +21,7 @@ use sqlx_core::transaction::{Transaction, TransactionManager};
 
 use crate::backend::Backend;
 use crate::error::{database_error, is_retryable};
-use crate::plan::{Plan, StepKind, plan};
+use crate::plan::{Control, Plan, plan};
 use crate::session::Session;
 use crate::{Ringlite, RingliteConnectOptions};
 
@@ -58,6 +58,8 @@ pub struct RingliteConnection {
     pending: Mutex<Option<Pending>>,
     /// The number of sqlx's `Transaction` values that are open.
     depth: usize,
+    /// The name of the `SAVEPOINT` statement that has begun the last transaction, if one has.
+    savepoint: Option<String>,
     plans: HashMap<SqlStr, Plan>,
     plans_max: usize,
     closing_pragmas: Vec<String>,
@@ -78,6 +80,7 @@ impl RingliteConnection {
             session: Arc::new(Session::new(backend)),
             pending: Mutex::default(),
             depth: 0,
+            savepoint: None,
             plans: HashMap::new(),
             plans_max: options.plans_max,
             closing_pragmas: options.closing_pragmas.clone(),
@@ -185,7 +188,7 @@ impl RingliteConnection {
         self.show_to_caller(reply)
     }
 
-    /// If SQLite rolls back a transaction that a `BEGIN` statement has opened, later statements
+    /// If SQLite rolls back a transaction that a statement has begun, later statements
     /// autocommit. After a loss that only a cluster has, they fail until the caller ends it. Within
     /// sqlx's own transactions, they always do.
     fn show_to_caller(&mut self, reply: Result<Reply, Error>) -> Result<Reply, Error> {
@@ -196,26 +199,35 @@ impl RingliteConnection {
         reply
     }
 
-    /// Runs a statement that begins, commits or rolls back a whole transaction. Afterwards the
-    /// caller no longer takes a lost transaction for open.
-    pub(crate) async fn control(&mut self, work: Work, kind: StepKind) -> Result<(), Error> {
+    /// Runs a statement that may begin or end a transaction. If it does, the caller no longer takes
+    /// a lost transaction for open.
+    pub(crate) async fn control(&mut self, work: Work, control: &Control) -> Result<(), Error> {
         drop(self.settle().await);
-        let is_own = self.depth == 0;
-        if is_own && kind == StepKind::Begin {
+        if self.depth > 0 {
+            return self.write(work).await.map(drop);
+        }
+        let is_outside = !self.session.awaits_end_of_transaction();
+        let (begins, ends) = match control {
+            Control::Begin => (true, false),
+            Control::Commit | Control::Rollback => (false, true),
+            Control::Savepoint(name) => {
+                (is_outside || self.savepoint.as_ref() == Some(name), false)
+            }
+            Control::Release(name) => (false, self.savepoint.as_ref() == Some(name)),
+        };
+        if begins && !self.session.in_transaction() {
             self.session.forget_loss();
+            self.savepoint = control.savepoint().map(str::to_owned);
         }
         let result = self.write(work).await.map(drop);
-        if !is_own || !self.session.backend().session.is_aborted() {
-            return result;
+        if (begins || ends) && self.session.backend().session.is_aborted() {
+            self.session.forget_loss();
         }
-        self.session.forget_loss();
-        result.or_else(|error| {
-            if kind == StepKind::Rollback {
-                Ok(())
-            } else {
-                Err(error)
-            }
-        })
+        let is_lost = result.as_ref().is_err_and(is_retryable) && !self.session.in_transaction();
+        match control {
+            Control::Rollback if is_lost => Ok(()),
+            _ => result,
+        }
     }
 }
 
@@ -249,10 +261,11 @@ impl TransactionManager for RingliteTransactionManager {
     type Database = Ringlite;
 
     async fn begin(connection: &mut RingliteConnection, sql: Option<SqlStr>) -> Result<(), Error> {
+        let was_open = connection.session.in_transaction();
         connection.depth += 1;
         connection.queue(Operation::Begin(connection.depth, sql));
         let reply = connection.settle().await;
-        if connection.depth == 1 && reply.is_err() {
+        if connection.depth == 1 && !was_open && reply.is_err() {
             connection.session.forget_loss();
         }
         connection.show_to_caller(reply).map(drop)
@@ -311,7 +324,13 @@ impl Connection for RingliteConnection {
     /// It fails from the loss of the session on, so that a pool replaces the connection and runs
     /// `after_connect` again. A pool calls this twice for each use, so it rarely sends a request.
     async fn ping(&mut self) -> Result<(), Error> {
-        self.flush().await?;
+        drop(self.settle().await);
+        // A program may send each statement of a transaction through a pool of one connection. On
+        // a new connection, the rest of a lost one would autocommit.
+        if self.depth == 0 && self.session.awaits_end_of_transaction() {
+            return Ok(());
+        }
+        self.session.check()?;
         if self.session.imitates_default.load(Ordering::Relaxed) {
             let what = "a migration has changed this connection's foreign_keys: use another one";
             return Err(Error::Configuration(what.into()));

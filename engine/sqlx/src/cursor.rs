@@ -102,17 +102,17 @@ impl<'c> Cursor<'c> {
             Arc::clone(&step.sql)
         };
         let (source, kind) = (Source::text(sql, values), step.kind);
+        if let Some(control) = &step.control {
+            (self.connection.control(Work::Execute(source), control)).await?;
+            self.changes = Some(0);
+            return Ok(());
+        }
         let batch = match (kind, self.wanted) {
             (StepKind::Write, _) => {
                 let executed = self.connection.write(Work::Execute(source)).await?;
                 let executed = executed.into_executed();
                 self.connection.last_insert_rowid = executed.last_insert_rowid;
                 self.changes = Some(executed.changes);
-                return Ok(());
-            }
-            (StepKind::Begin | StepKind::Commit | StepKind::Rollback, _) => {
-                self.connection.control(Work::Execute(source), kind).await?;
-                self.changes = Some(0);
                 return Ok(());
             }
             (StepKind::Select, Wanted::Everything) => self.read_start(source).await?,

@@ -11,7 +11,7 @@ use sqlx_core::Error;
 use sqlx_core::sql_str::SqlStr;
 
 use crate::backend::Backend;
-use crate::error::{RingliteError, database_error};
+use crate::error::{RingliteError, database_error, is_retryable};
 
 /// Its connection runs one operation at a time. The fields are synchronised only to be shared with
 /// the future of an operation that outlives its caller.
@@ -46,6 +46,12 @@ impl Session {
 
     pub(crate) fn in_transaction(&self) -> bool {
         self.backend().session.in_transaction()
+    }
+
+    /// Whether a transaction is open, or is lost and has not been ended by the caller.
+    pub(crate) fn awaits_end_of_transaction(&self) -> bool {
+        let session = &self.backend().session;
+        !self.is_broken.load(Relaxed) && (session.in_transaction() || session.is_aborted())
     }
 
     /// Lets statements autocommit again, once the caller knows that its transaction is over.
@@ -173,7 +179,7 @@ impl Session {
 
 fn is_misuse(error: &Error) -> bool {
     let inner = RingliteError::of(error).map(RingliteError::inner);
-    matches!(inner, Some(ringlite_replica::Error::Misuse { .. }))
+    matches!(inner, Some(ringlite_replica::Error::Misuse { .. })) && !is_retryable(error)
 }
 
 fn savepoint(level: usize) -> String {

@@ -80,18 +80,31 @@ fn the_rest_of_a_lost_transaction_that_sql_has_begun_fails_up_to_its_end() {
     block_on(async {
         let pool = single(&url).await;
         let mut connection = pool.acquire().await.unwrap();
-        for (end, succeeds) in [("ROLLBACK", true), ("COMMIT", false), ("BEGIN; END", true)] {
-            connection.execute("BEGIN IMMEDIATE").await.unwrap();
+        let cases = [
+            ("BEGIN IMMEDIATE", 0, "ROLLBACK", true),
+            ("BEGIN IMMEDIATE", 3, "ROLLBACK", true),
+            ("BEGIN IMMEDIATE", 3, "COMMIT", false),
+            ("BEGIN IMMEDIATE", 3, "BEGIN; END", true),
+            ("SAVEPOINT a", 3, "RELEASE A", false),
+            ("SAVEPOINT a", 3, "SAVEPOINT a; RELEASE a", true),
+        ];
+        for (number, (begin, failures, end, succeeds)) in (1..).zip(cases) {
+            connection.execute(begin).await.unwrap();
+            insert(&mut connection, 0).await.unwrap();
             nodes.kill(0);
             nodes.restart(0);
-            for _ in 0..3 {
+            for _ in 0..failures {
+                drop(connection);
+                connection = pool.acquire().await.unwrap();
                 insert(&mut connection, 0).await.unwrap_err();
+                connection.execute("SAVEPOINT b").await.unwrap_err();
+                connection.execute("RELEASE b").await.unwrap_err();
             }
             assert_eq!(connection.execute(end).await.is_ok(), succeeds, "{end}");
-            insert(&mut connection, end.len() as i64).await.unwrap();
+            insert(&mut connection, number).await.unwrap();
         }
         drop(connection);
-        assert_eq!(numbers(&pool).await, [6, 8, 10]);
+        assert_eq!(numbers(&pool).await, [1, 2, 3, 4, 5, 6]);
     });
 }
 

@@ -7,7 +7,7 @@ use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use ringlite_session::{Rebuilds, StepContext, StepTransaction};
-use ringlite_syntax::statement_text::{first_keyword, statement_texts};
+use ringlite_syntax::statement_text::statement_texts;
 use rusqlite::ffi;
 
 use crate::on_thread::on_thread;
@@ -109,14 +109,13 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
 
 /// It is asynchronous only because sqlx's driver shares [`Rebuilds`].
 async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
-    let mut context = StepContext::default();
+    let context = StepContext {
+        // SQLite would ignore the step's own PRAGMAs, since they are within a transaction.
+        expects_cascades: tx.query_as::<bool>("PRAGMA foreign_keys", ())? == [true],
+        ..StepContext::default()
+    };
     let mut rebuilds = Rebuilds::new(statement_texts(sql));
-    let mut follows_pragma = true;
     for (place, statement) in statement_texts(sql).enumerate() {
-        if follows_pragma {
-            context.expects_cascades = tx.query_as::<bool>("PRAGMA foreign_keys", ())? == [true];
-        }
-        follows_pragma = first_keyword(statement).eq_ignore_ascii_case("PRAGMA");
         rebuilds.before(&Step(tx), place, context).await?;
         tx.execute_batch(statement)?;
         rebuilds.after(&Step(tx), place).await?;

@@ -5,7 +5,8 @@
 //! rows from a copy. Their old rows have to go, or each would exist twice.
 //!
 //! The text of a step cannot prove which kind it is. So old rows are deleted only together with
-//! the statement that restores them, which fails unless each comes back.
+//! the statement that restores them, and only if that changes nothing else: no trigger fires, and
+//! each row comes back as it was. Otherwise the step fails, and its author has to decide.
 
 mod outline;
 
@@ -33,17 +34,13 @@ const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'mai
     WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
     OR upper(type) <> 'INTEGER' \
     OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
-/// The columns by which a restored row is recognised. Its foreign keys may follow new keys of their
-/// parents, and its rowid may change unless the table has children.
-const COMPARED_COLUMNS: &str = r#"
-    SELECT name FROM pragma_table_info(?1, 'main')
-    WHERE name COLLATE NOCASE NOT IN (SELECT "from" FROM pragma_foreign_key_list(?1, 'main'))
-        AND (NOT pk OR upper(type) <> 'INTEGER'
-            OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1
-            OR EXISTS (
-                SELECT 1 FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main')
-                WHERE t.type = 'table' AND lower("table") = ?1
-            ))"#;
+const CHILDREN: &str = r#"
+    SELECT child.name
+    FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
+    WHERE child.type = 'table' AND lower("table") = ?"#;
+const DELETE_TRIGGERS: &str = "
+    SELECT name FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
+    WHERE type = 'trigger' AND lower(tbl_name) = ? AND instr(lower(sql), 'delete')";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
@@ -151,11 +148,10 @@ impl Rebuilds {
         if let Some(table) = self.restored_table(place)
             && !has_its_rows_back(tx, table).await?
         {
-            return Err(T::rejection(format!(
-                "it would omit or change rows of {table} when it restores them. Ringlite keeps the \
-                 child rows of a rebuilt table, so remove the restore. If the change is intended, \
-                 add DELETE FROM {table} after the DROP instead"
-            )));
+            return Err(unclear_restore::<T>(
+                table,
+                "some would be missing or changed",
+            ));
         }
         if let Some((table, rows)) = self.outline.first_copy_into(place).zip(self.rows_before)
             && has_each_row_twice(tx, table, rows).await?
@@ -201,6 +197,12 @@ impl Rebuilds {
 
 /// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach.
 async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<(), T::Error> {
+    if !names(tx, DELETE_TRIGGERS, table).await?.is_empty() {
+        return Err(unclear_restore::<T>(
+            table,
+            "that table has a DELETE trigger",
+        ));
+    }
     let keys = names(tx, CASCADING_COLUMNS, table).await?;
     let keys = Vec::from_iter(keys.iter().map(|key| format!("{} NOTNULL", quoted(key))));
     let rows = match keys.is_empty() {
@@ -215,17 +217,27 @@ async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<(), T
     switch_on_if(tx, were_on).await
 }
 
-/// Compares the table with [`FORMER`], and drops that.
+/// Compares the table with [`FORMER`], and drops that. Only children could notice new rowids.
 async fn has_its_rows_back<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
-    let columns = names(tx, COMPARED_COLUMNS, table).await?;
-    let columns = String::from_iter(columns.iter().map(|it| format!(", {}", quoted(it))));
-    let table = in_main(table);
-    let lost = format!("(SELECT 1{columns} FROM {FORMER} EXCEPT SELECT 1{columns} FROM {table})");
-    let has_enough = count(tx, &table).await? >= count(tx, FORMER).await?;
-    let is_whole = has_enough && count(tx, &lost).await? == 0;
+    let compared = match names(tx, CHILDREN, table).await?.is_empty() {
+        true => COLUMNS_WITHOUT_ROWID,
+        false => COLUMNS_IN_MAIN,
+    };
+    let columns = column_list(tx, compared, table).await?;
+    let [former, now] = [FORMER, &in_main(table)]
+        .map(|rows| format!("SELECT count(*), {columns} FROM {rows} GROUP BY {columns}"));
+    let lost = count(tx, &format!("({former} EXCEPT {now})")).await?;
     tx.values(&format!("DROP TABLE {FORMER}"), Vec::new())
         .await?;
-    Ok(is_whole)
+    Ok(lost == 0)
+}
+
+fn unclear_restore<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
+    T::rejection(format!(
+        "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
+         a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
+         replace them, add DELETE FROM {table} directly after the DROP"
+    ))
 }
 
 /// Returns whether foreign keys were on.
@@ -253,11 +265,23 @@ async fn has_each_row_twice<T: StepTransaction>(
     if count(tx, &in_main(table)).await? != 2 * rows_before {
         return Ok(false);
     }
-    let columns = names(tx, COLUMNS_WITHOUT_ROWID, table).await?;
-    let columns = Vec::from_iter(columns.iter().map(|name| quoted(name))).join(", ");
+    let columns = column_list(tx, COLUMNS_WITHOUT_ROWID, table).await?;
     let table = in_main(table);
     let unpaired = format!("(SELECT 1 FROM {table} GROUP BY {columns} HAVING count(*) % 2)");
     Ok(count(tx, &unpaired).await? == 0)
+}
+
+/// The columns that a query about a table returns, as SQL.
+async fn column_list<T: StepTransaction>(
+    tx: &T,
+    sql: &str,
+    table: &str,
+) -> Result<String, T::Error> {
+    let columns = names(tx, sql, table).await?;
+    Ok(match columns.is_empty() {
+        true => "NULL".to_owned(),
+        false => Vec::from_iter(columns.iter().map(|name| quoted(name))).join(", "),
+    })
 }
 
 /// Runs a query about a table.

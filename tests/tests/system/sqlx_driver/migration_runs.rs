@@ -264,7 +264,7 @@ fn children_after(step: &str) -> Result<(i64, i64), String> {
         INSERT INTO other VALUES (1);";
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = ringlite::Node::builder(directory.path()).start().unwrap();
-    let reason = |error: String| error.split("it would ").last().unwrap().to_owned();
+    let reason = |error: String| error.split_once(" it ").expect(&error).1.to_owned();
     let mut results = Vec::new();
     for way in 0..4 {
         let database = node.database(&format!("way{way}")).unwrap();
@@ -339,15 +339,21 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
     ] {
         assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
     }
-    let error = children_after(&format!("{save} {REBUILD} {restore} WHERE false")).unwrap_err();
-    assert!(error.starts_with("omit or change rows of child"), "{error}");
-    let add = "ALTER TABLE child ADD v DEFAULT 'old';";
-    let changes = format!("{add} {save} {REBUILD} INSERT INTO child SELECT id, 'new' FROM saved");
-    let error = children_after(&changes).unwrap_err();
-    assert!(error.starts_with("omit or change rows of child"), "{error}");
+    let trigger = "CREATE TRIGGER clean AFTER DELETE ON child BEGIN DELETE FROM other; END;";
+    for unclear in [
+        format!("{restore} WHERE false"),
+        "INSERT INTO child SELECT NULL FROM saved".to_owned(),
+        format!("{trigger} {restore}"),
+    ] {
+        let error = children_after(&format!("{save} {REBUILD} {unclear}")).unwrap_err();
+        assert!(error.starts_with("seems to restore the rows"), "{error}");
+    }
     let joined = format!("{save} {restore} JOIN parent USING (id)");
     let error = children_after(&joined).unwrap_err();
-    assert!(error.starts_with("duplicate every row of child"), "{error}");
+    assert!(
+        error.starts_with("would duplicate every row of child"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -13,7 +13,10 @@ use std::time::{Duration, Instant};
 use async_lock::OnceCell;
 use futures_core::future::BoxFuture;
 use futures_lite::future::block_on;
-use ringlite_replica::request::{Reply, Work};
+use ringlite_replica::request::{Reply, Source, Work};
+use ringlite_syntax::nesting::Nesting;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::is_one_of;
 use sqlx_core::Error;
 use sqlx_core::connection::{Connection, LogSettings};
 use sqlx_core::sql_str::SqlStr;
@@ -21,7 +24,7 @@ use sqlx_core::transaction::{Transaction, TransactionManager};
 
 use crate::backend::Backend;
 use crate::error::{database_error, is_retryable};
-use crate::plan::{Control, Plan, plan};
+use crate::plan::{Plan, Step, plan};
 use crate::session::Session;
 use crate::{Ringlite, RingliteConnectOptions};
 
@@ -58,8 +61,8 @@ pub struct RingliteConnection {
     pending: Mutex<Option<Pending>>,
     /// The number of sqlx's `Transaction` values that are open.
     depth: usize,
-    /// The name of the `SAVEPOINT` statement that has begun the last transaction, if one has.
-    savepoint: Option<String>,
+    /// The transaction that SQL has begun, as the caller sees it. It outlasts a loss.
+    nesting: Nesting,
     plans: HashMap<SqlStr, Plan>,
     plans_max: usize,
     closing_pragmas: Vec<String>,
@@ -80,7 +83,7 @@ impl RingliteConnection {
             session: Arc::new(Session::new(backend)),
             pending: Mutex::default(),
             depth: 0,
-            savepoint: None,
+            nesting: Nesting::default(),
             plans: HashMap::new(),
             plans_max: options.plans_max,
             closing_pragmas: options.closing_pragmas.clone(),
@@ -193,40 +196,59 @@ impl RingliteConnection {
     /// sqlx's own transactions, they always do.
     fn show_to_caller(&mut self, reply: Result<Reply, Error>) -> Result<Reply, Error> {
         self.replied = reply.is_ok().then(Instant::now);
-        if self.depth == 0 && reply.as_ref().is_err_and(|error| !is_retryable(error)) {
+        let ends_loss = |error: &Error| !is_retryable(error) || !self.nesting.is_open();
+        if self.depth == 0 && reply.as_ref().is_err_and(ends_loss) {
             self.session.forget_loss();
         }
         reply
     }
 
-    /// Runs a statement that may begin or end a transaction. If it does, the caller no longer takes
-    /// a lost transaction for open.
-    pub(crate) async fn control(&mut self, work: Work, control: &Control) -> Result<(), Error> {
+    /// Runs a statement that controls transactions or savepoints.
+    pub(crate) async fn control(&mut self, sql: &Arc<str>) -> Result<(), Error> {
         drop(self.settle().await);
+        let work = Work::Execute(Source::text(Arc::clone(sql), Vec::new()));
         if self.depth > 0 {
             return self.write(work).await.map(drop);
         }
-        let is_outside = !self.session.awaits_end_of_transaction();
-        let (begins, ends) = match control {
-            Control::Begin => (true, false),
-            Control::Commit | Control::Rollback => (false, true),
-            Control::Savepoint(name) => {
-                (is_outside || self.savepoint.as_ref() == Some(name), false)
-            }
-            Control::Release(name) => (false, self.savepoint.as_ref() == Some(name)),
-        };
-        if begins && !self.session.in_transaction() {
+        let verb = first_keyword(sql);
+        if is_one_of(verb, &["BEGIN"]) {
             self.session.forget_loss();
-            self.savepoint = control.savepoint().map(str::to_owned);
         }
+        self.update_nesting();
+        let was_open = self.nesting.is_open();
         let result = self.write(work).await.map(drop);
-        if (begins || ends) && self.session.backend().session.is_aborted() {
+        let is_lost = self.session.is_aborted()
+            || was_open
+                && !self.session.in_transaction()
+                && result.as_ref().is_err_and(is_retryable);
+        if result.is_ok() || is_lost {
+            self.nesting.follow(sql);
+        }
+        if is_lost && !self.nesting.is_open() {
+            self.session.forget_loss();
+            if is_one_of(verb, &["ROLLBACK"]) {
+                return Ok(());
+            }
+        }
+        result
+    }
+
+    /// Records statements of a query that will not run, or whose results nobody will see. They may
+    /// include the end of its transaction. `has_failed`: the caller has seen an error instead.
+    pub(crate) fn skip(&mut self, steps: &[Step], has_failed: bool) {
+        if self.depth > 0 || has_failed && !self.session.is_aborted() {
+            return;
+        }
+        steps.iter().for_each(|step| self.nesting.follow(&step.sql));
+        if has_failed && !self.nesting.is_open() {
             self.session.forget_loss();
         }
-        let is_lost = result.as_ref().is_err_and(is_retryable) && !self.session.in_transaction();
-        match control {
-            Control::Rollback if is_lost => Ok(()),
-            _ => result,
+    }
+
+    /// Forgets a transaction that SQLite has ended.
+    fn update_nesting(&mut self) {
+        if !self.session.in_transaction() && !self.session.is_aborted() {
+            self.nesting = Nesting::default();
         }
     }
 }
@@ -261,11 +283,12 @@ impl TransactionManager for RingliteTransactionManager {
     type Database = Ringlite;
 
     async fn begin(connection: &mut RingliteConnection, sql: Option<SqlStr>) -> Result<(), Error> {
-        let was_open = connection.session.in_transaction();
+        // As in SQLite, it fails within a transaction that SQL has begun, even a lost one.
+        connection.update_nesting();
         connection.depth += 1;
         connection.queue(Operation::Begin(connection.depth, sql));
         let reply = connection.settle().await;
-        if connection.depth == 1 && !was_open && reply.is_err() {
+        if connection.depth == 1 && !connection.nesting.is_open() && reply.is_err() {
             connection.session.forget_loss();
         }
         connection.show_to_caller(reply).map(drop)
@@ -312,7 +335,11 @@ impl Connection for RingliteConnection {
     async fn close(mut self) -> Result<(), Error> {
         drop(self.settle().await);
         for pragma in std::mem::take(&mut self.closing_pragmas) {
-            self.write(Work::query(&pragma, Vec::new())).await?;
+            // They are only hints, so another writer or a leader change is no reason to fail.
+            match self.write(Work::query(&pragma, Vec::new())).await {
+                Err(error) if !is_retryable(&error) => return Err(error),
+                _ => {}
+            }
         }
         Ok(())
     }
@@ -327,7 +354,8 @@ impl Connection for RingliteConnection {
         drop(self.settle().await);
         // A program may send each statement of a transaction through a pool of one connection. On
         // a new connection, the rest of a lost one would autocommit.
-        if self.depth == 0 && self.session.awaits_end_of_transaction() {
+        self.update_nesting();
+        if self.depth == 0 && self.nesting.is_open() {
             return Ok(());
         }
         self.session.check()?;

@@ -19,6 +19,8 @@ const BATCH_BYTES: usize = 256 << 10;
 /// transaction can start over on a new leader.
 const RESTARTABLE_BATCHES: usize = 8;
 
+pub(crate) type Item = Either<RingliteQueryResult, RingliteRow>;
+
 /// How much of a query's result the caller uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
@@ -32,7 +34,9 @@ pub(crate) struct Cursor<'c> {
     wanted: Wanted,
     plan: Plan,
     arguments: Vec<Value>,
+    /// The first statement that has not returned.
     next_step: usize,
+    has_failed: bool,
     columns: Arc<[RingliteColumn]>,
     rows: std::vec::IntoIter<Vec<Value>>,
     /// Whether the leader may have more rows of the current statement.
@@ -58,6 +62,7 @@ impl<'c> Cursor<'c> {
             wanted,
             arguments: arguments.unwrap_or_default().0,
             next_step: 0,
+            has_failed: false,
             columns: Arc::default(),
             rows: Vec::new().into_iter(),
             is_query_open: false,
@@ -65,9 +70,13 @@ impl<'c> Cursor<'c> {
         })
     }
 
-    pub(crate) async fn next(
-        &mut self,
-    ) -> Result<Option<Either<RingliteQueryResult, RingliteRow>>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Item>, Error> {
+        let item = self.advance().await;
+        self.has_failed = item.is_err();
+        item
+    }
+
+    async fn advance(&mut self) -> Result<Option<Item>, Error> {
         loop {
             if let Some(values) = self.rows.next() {
                 self.logger.increment_rows_returned();
@@ -84,7 +93,9 @@ impl<'c> Cursor<'c> {
                     last_insert_rowid: self.connection.last_insert_rowid,
                 })));
             } else if self.next_step < self.plan.len() {
-                self.run_step().await?;
+                let ran = self.run_step().await;
+                self.next_step += 1;
+                ran?;
             } else {
                 return Ok(None);
             }
@@ -93,8 +104,7 @@ impl<'c> Cursor<'c> {
 
     async fn run_step(&mut self) -> Result<(), Error> {
         let step = &self.plan[self.next_step];
-        self.next_step += 1;
-        let values = step.bind(&mut self.arguments, self.next_step == self.plan.len())?;
+        let values = step.bind(&mut self.arguments, self.next_step + 1 == self.plan.len())?;
         // As with SQLite, the PRAGMA succeeds, and the connection stays read-only.
         let sql = if self.connection.is_read_only && step.sets_query_only() {
             "PRAGMA query_only = ON".into()
@@ -102,17 +112,17 @@ impl<'c> Cursor<'c> {
             Arc::clone(&step.sql)
         };
         let (source, kind) = (Source::text(sql, values), step.kind);
-        if let Some(control) = &step.control {
-            (self.connection.control(Work::Execute(source), control)).await?;
-            self.changes = Some(0);
-            return Ok(());
-        }
         let batch = match (kind, self.wanted) {
             (StepKind::Write, _) => {
                 let executed = self.connection.write(Work::Execute(source)).await?;
                 let executed = executed.into_executed();
                 self.connection.last_insert_rowid = executed.last_insert_rowid;
                 self.changes = Some(executed.changes);
+                return Ok(());
+            }
+            (StepKind::Control, _) => {
+                self.connection.control(&step.sql).await?;
+                self.changes = Some(0);
                 return Ok(());
             }
             (StepKind::Select, Wanted::Everything) => self.read_start(source).await?,
@@ -189,6 +199,7 @@ impl Drop for Cursor<'_> {
         if self.is_query_open && !self.connection.should_flush() {
             self.connection.session.end_query();
         }
+        (self.connection).skip(&self.plan[self.next_step..], self.has_failed);
     }
 }
 

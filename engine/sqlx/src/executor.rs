@@ -14,14 +14,11 @@ use sqlx_core::executor::{Execute, Executor};
 use sqlx_core::sql_str::SqlStr;
 use sqlx_core::{Either, Error};
 
-use crate::cursor::{Cursor, Wanted};
+use crate::cursor::{Cursor, Item, Wanted};
 use crate::plan::{Step, StepKind};
 use crate::{
-    Ringlite, RingliteColumn, RingliteConnection, RingliteQueryResult, RingliteRow,
-    RingliteStatement, RingliteTypeInfo,
+    Ringlite, RingliteColumn, RingliteConnection, RingliteRow, RingliteStatement, RingliteTypeInfo,
 };
-
-type Item = Either<RingliteQueryResult, RingliteRow>;
 
 impl RingliteConnection {
     /// Compiles a statement without running it, and returns the columns of a `SELECT`.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::rows::Value;
-use ringlite_syntax::statement_text::{ends_transaction, first_keyword};
+use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use sqlx_core::Error;
 
@@ -18,7 +18,6 @@ pub(crate) type Plan = Arc<[Step]>;
 pub(crate) struct Step {
     pub(crate) sql: Arc<str>,
     pub(crate) kind: StepKind,
-    pub(crate) control: Option<Control>,
     /// For each parameter, the position of its argument, or the name that has none.
     parameters: Vec<Result<usize, String>>,
 }
@@ -28,41 +27,10 @@ pub(crate) enum StepKind {
     Select,
     Write,
     WriteReturning,
+    /// It begins or ends a transaction or a savepoint.
+    Control,
     /// It may have rows, as a PRAGMA does.
     Other,
-}
-
-/// A statement that may begin or end a transaction. Names are in lower case.
-#[derive(Debug)]
-pub(crate) enum Control {
-    Begin,
-    Commit,
-    Rollback,
-    Savepoint(String),
-    Release(String),
-}
-
-impl Control {
-    fn of(sql: &str) -> Option<Self> {
-        let last = || tokens(sql).take_while(|token| *token != ";").last();
-        let name = || last().map(|name| unquoted(name).to_ascii_lowercase());
-        match &*first_keyword(sql).to_ascii_uppercase() {
-            "BEGIN" => Some(Self::Begin),
-            "COMMIT" | "END" => Some(Self::Commit),
-            "ROLLBACK" if ends_transaction(sql) => Some(Self::Rollback),
-            "SAVEPOINT" => name().map(Self::Savepoint),
-            "RELEASE" => name().map(Self::Release),
-            _ => None,
-        }
-    }
-
-    /// The savepoint that it sets.
-    pub(crate) fn savepoint(&self) -> Option<&str> {
-        match self {
-            Self::Savepoint(name) => Some(name),
-            _ => None,
-        }
-    }
 }
 
 /// Parameters are numbered as in the SQLite driver: `?N` and `$N` take the Nth argument in every
@@ -82,12 +50,12 @@ pub(crate) fn plan(sql: &str) -> Result<Plan, Error> {
             StatementKind::Select => StepKind::Select,
             _ if text.has_returning() => StepKind::WriteReturning,
             StatementKind::Insert | StatementKind::Change => StepKind::Write,
+            _ if controls_transaction(text.sql()) => StepKind::Control,
             _ => StepKind::Other,
         };
         Ok(Step {
             sql: text.sql().into(),
             kind,
-            control: Control::of(text.sql()),
             parameters: parameters.collect(),
         })
     });

@@ -48,10 +48,9 @@ impl Session {
         self.backend().session.in_transaction()
     }
 
-    /// Whether a transaction is open, or is lost and has not been ended by the caller.
-    pub(crate) fn awaits_end_of_transaction(&self) -> bool {
-        let session = &self.backend().session;
-        !self.is_broken.load(Relaxed) && (session.in_transaction() || session.is_aborted())
+    /// Whether statements fail, because their transaction is lost.
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.backend().session.is_aborted()
     }
 
     /// Lets statements autocommit again, once the caller knows that its transaction is over.
@@ -67,7 +66,7 @@ impl Session {
                 message: "a rollback has failed on this connection: use another one".to_owned(),
             }));
         }
-        match self.backend().session.is_aborted() {
+        match self.is_aborted() {
             true => Err(database_error(transaction_aborted())),
             false => Ok(()),
         }
@@ -90,7 +89,6 @@ impl Session {
     pub(crate) async fn begin(&self, level: usize, statement: Option<SqlStr>) -> Result<(), Error> {
         match (level, statement) {
             (1, statement) => {
-                self.forget_loss();
                 let sql = statement.as_ref().map_or("BEGIN", SqlStr::as_str);
                 match self.execute(sql).await {
                     // It returns rows, or is empty.

@@ -86,7 +86,7 @@ fn the_rest_of_a_lost_transaction_that_sql_has_begun_fails_up_to_its_end() {
             ("BEGIN IMMEDIATE", 3, "COMMIT", false),
             ("BEGIN IMMEDIATE", 3, "BEGIN; END", true),
             ("SAVEPOINT a", 3, "RELEASE A", false),
-            ("SAVEPOINT a", 3, "SAVEPOINT a; RELEASE a", true),
+            ("BEGIN", 0, "DELETE FROM t; COMMIT", false),
         ];
         for (number, (begin, failures, end, succeeds)) in (1..).zip(cases) {
             connection.execute(begin).await.unwrap();
@@ -97,8 +97,9 @@ fn the_rest_of_a_lost_transaction_that_sql_has_begun_fails_up_to_its_end() {
                 drop(connection);
                 connection = pool.acquire().await.unwrap();
                 insert(&mut connection, 0).await.unwrap_err();
-                connection.execute("SAVEPOINT b").await.unwrap_err();
-                connection.execute("RELEASE b").await.unwrap_err();
+                connection.execute("SAVEPOINT a").await.unwrap_err();
+                connection.execute("RELEASE a").await.unwrap_err();
+                connection.begin().await.unwrap_err();
             }
             assert_eq!(connection.execute(end).await.is_ok(), succeeds, "{end}");
             insert(&mut connection, number).await.unwrap();

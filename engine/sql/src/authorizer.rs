@@ -143,6 +143,14 @@ impl Observed {
         self.writes_rows && !self.does_more
     }
 
+    /// The kind of the statement. `is_readonly` is SQLite's opinion.
+    pub(super) fn kind(&self, is_readonly: bool, is_write_of_rows: bool) -> Kind {
+        Kind {
+            is_readonly: is_readonly && !self.optimizes,
+            is_lone_write: is_write_of_rows && !self.touches_connection,
+        }
+    }
+
     fn note(&mut self, context: &AuthContext<'_>) {
         self.verb = self.verb.after(context);
         if self.subject.is_none() {
@@ -496,6 +504,20 @@ pub(super) fn forget_temporary_tables(connection: &Connection, are_dropped: impl
     {
         lock(state).has_state = false;
     }
+}
+
+/// Calls `compile` for a query or a write of rows that will not run if it needs private state.
+/// Compiling such a statement leaves none.
+pub(super) fn without_private_state<T>(connection: &Connection, compile: impl FnOnce() -> T) -> T {
+    let Some(state) = state_of(connection) else {
+        return compile();
+    };
+    let flags = |it: &State| (it.has_state, it.has_more_than_tables);
+    let before = flags(&lock(state));
+    let compiled = compile();
+    let it = &mut *lock(state);
+    (it.has_state, it.has_more_than_tables) = before;
+    compiled
 }
 
 /// The lasting settings of a connection.

@@ -70,7 +70,7 @@ use ringlite_replica::{
     payload::RestoreId,
     request::{
         ConnectionState, MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId,
-        SessionOptions, Source, StopReason, Work,
+        SessionOptions, StopReason, Work,
     },
 };
 use ringlite_statistics::Totals;
@@ -83,7 +83,7 @@ pub use scouts::WaitingWrite;
 pub use session::ExpectedParameters;
 pub use session::managed_transaction_error;
 use session::{SqlSession, SuspendedSession};
-use settings::{Environment, Settings};
+use settings::Environment;
 pub use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
@@ -405,57 +405,6 @@ impl Sql {
         Ok(Box::new(session))
     }
 
-    /// The shared writer of a database, unless it is in use.
-    fn writer_of(&mut self, database: DatabaseId) -> Option<Box<SqlSession>> {
-        let connect = || {
-            let handle = self.databases.get(&database)?;
-            let options = SessionOptions::default();
-            let check_steps = self.limits.check_steps;
-            let place = self.place;
-            let writer =
-                SqlSession::connect(database, handle, options, check_steps, None, place).ok()?;
-            let mut writer = Box::new(writer);
-            writer.make_shared_writer();
-            writer.set_environment(&self.environment).ok()?;
-            Some(writer)
-        };
-        self.writers.take(database, connect)
-    }
-
-    /// Chooses the connection for a request. An autocommit write runs on the shared writer.
-    fn choose_connection(
-        &mut self,
-        id: SessionId,
-        session: Box<SqlSession>,
-        work: Work,
-    ) -> (Box<SqlSession>, Work) {
-        let Some((sql, compiled_bytes)) = session.shareable_write(&work) else {
-            return (session, work);
-        };
-        let database = session.database_id;
-        let Some(mut writer) = self.writer_of(database) else {
-            return (session, work);
-        };
-        writer.stopper().watch.begin(&self.limits, false, false);
-        writer.stopper().watch.forget_stop();
-        writer.run_for(session.access.clone());
-        // A transaction of the application may have left its settings behind.
-        let is_ready = writer.set_settings(&Settings::NONE).is_ok();
-        if !is_ready || !writer.accepts_write(&sql, compiled_bytes, &self.limits) {
-            self.writers.put_back(database, writer);
-            return (session, work);
-        }
-        writer.set_counts(session.session_counts());
-        let work = match work {
-            Work::Execute(
-                Source::Prepared { parameters, .. } | Source::Text { parameters, .. },
-            ) => Work::Execute(Source::text(sql, parameters)),
-            batch => batch,
-        };
-        self.sessions.insert(id, Some(session));
-        (writer, work)
-    }
-
     /// Registers a run that leaves the event loop, or stops it if there are too many long ones.
     fn leave(&mut self, paused: Paused) -> Started {
         let is_long = paused.is_long();
@@ -465,6 +414,14 @@ impl Sql {
             return Started::Ran(self.finish_stopped(paused));
         }
         let writes = paused.stopper.watch.leave();
+        // One disk read takes less time than opening another shared writer.
+        if !writes
+            && (paused.missing().is_none() || paused.fetches > 0)
+            && self.writers.detach(paused.databases[0].id, &paused.stopper)
+            && let Some(Some(session)) = self.sessions.get_mut(&paused.request.session)
+        {
+            session.has_long_reads = true;
+        }
         let captures = capture(paused.databases.iter());
         let run = OffLoopRun {
             databases: Arc::clone(&paused.databases),
@@ -590,20 +547,12 @@ impl Sql {
             };
             ahead.extend(current.iter().filter(is_ahead).map(|at| at.id));
         }
-        let slot = self.sessions.get_mut(&request.session);
-        let has_leftovers = std::mem::take(&mut session.was_borrowed) && !session.is_shareable();
         session.cached_since = Some(begun);
         session.waits_for_lock = matches!(outcome, Outcome::NeedsWriteLock(_));
         if session.is_writer {
-            if let Some(Some(requester)) = slot {
-                (requester.cached_since, requester.waits_for_lock) = (Some(begun), false);
-                requester.note_delegated(session.session_counts());
-            }
-            // State that the application's transaction has left there would affect other sessions.
-            if !has_leftovers {
-                self.writers.put_back(current[0].id, session);
-            }
-        } else if let Some(slot) = slot {
+            self.return_writer(request.session, session);
+        } else if let Some(slot) = self.sessions.get_mut(&request.session) {
+            session.was_borrowed = false;
             *slot = Some(session);
         }
         Ran {

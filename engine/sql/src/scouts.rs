@@ -169,7 +169,7 @@ impl Sql {
             Work::Recorded(recorded) => &recorded.work,
             work => work,
         };
-        let (sql, _) = session.shareable_write(work)?;
+        let sql = session.shareable_write(work)?.sql;
         let (positional, named) = match work {
             Work::Execute(
                 Source::Prepared { parameters, .. } | Source::Text { parameters, .. },

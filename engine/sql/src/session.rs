@@ -7,7 +7,7 @@
 //! - `execution.rs` and `batch.rs`, for single statements, scripts, queries and batches;
 //! - `first_step.rs`, through which every statement of a client starts;
 //! - `exclusive.rs`, for threads that have the session to themselves;
-//! - `shared_writer.rs`, for writes on the connection that all sessions share;
+//! - `shared_writer.rs`, for statements on the connection that all sessions share;
 //! - `suspension.rs`, for idle sessions without a connection.
 
 mod adoption;
@@ -103,6 +103,8 @@ pub(super) struct SqlSession {
     delegated: Option<SessionCounts>,
     /// Whether it is the shared writer of its database.
     pub(super) is_writer: bool,
+    /// Whether one of its queries has kept the shared writer beyond one step of the event loop.
+    pub(super) has_long_reads: bool,
     /// Whether an application thread was the last to use it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
@@ -167,6 +169,7 @@ impl SqlSession {
             statements: Statements::new(),
             delegated: None,
             is_writer: false,
+            has_long_reads: false,
             was_borrowed: false,
             was_exposed: false,
             waits_for_lock: false,

@@ -90,6 +90,7 @@ pub(super) struct Statement {
     is_outdated: bool,
     optimizes: bool,
     is_costly: bool,
+    is_lone_read: bool,
     creates_view: bool,
     grows_connection: bool,
     switches_auto_vacuum_on: Option<Box<str>>,
@@ -152,10 +153,7 @@ impl Statement {
             connection: Rc::clone(connection),
             parameters: u32::try_from(parameters).unwrap_or(0),
             bound_buffers: Vec::new(),
-            kind: Kind {
-                is_readonly: readonly && !observed.optimizes,
-                is_lone_write: is_write_of_rows && !observed.touches_connection,
-            },
+            kind: observed.kind(readonly, is_write_of_rows),
             // A PRAGMA may have columns but no rows, and so may an ALTER that checks constraints.
             // Virtual tables also compile PRAGMAs on first use.
             returns_rows: columns > 0 && (is_write_of_rows || readonly && !observed.is_pragma),
@@ -167,6 +165,7 @@ impl Statement {
             is_outdated: false,
             optimizes: observed.optimizes,
             is_costly: observed.is_costly,
+            is_lone_read: readonly && observed.is_silent() && !observed.touches_connection,
             creates_view: observed.creates_view,
             grows_connection: observed.grows_connection,
             switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
@@ -356,6 +355,11 @@ impl Statement {
         self.kind.is_lone_write
     }
 
+    /// The same for a query that is not known to be slow.
+    pub(super) fn is_lone_read(&self) -> bool {
+        self.is_lone_read && self.is_readonly() && !self.is_costly && !self.explains()
+    }
+
     /// Whether one of its triggers calls `changes()` after a write by a trigger.
     pub(super) fn triggers_read_changes(&self) -> bool {
         self.triggers_read_changes
@@ -516,6 +520,7 @@ impl Statement {
     fn note_recompiled(&mut self, observed: &Observed) {
         self.optimizes |= observed.optimizes;
         self.is_costly |= observed.is_costly;
+        self.is_lone_read &= !observed.touches_connection;
         self.selects |= observed.selects;
         self.modified.add_all(&observed.modified);
         if !self.is_readonly() || self.optimizes {

@@ -5,6 +5,7 @@ mod interrupts;
 mod read_validation;
 mod schema;
 mod scouts;
+mod shared_reads;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{

@@ -1,18 +1,25 @@
 //! The shared writer connection of each database.
 //!
 //! A connection must reread its pages and its schema after another one has written. Autocommit
-//! writes that need no state of their session's connection therefore share one connection, whose
-//! page cache stays warm. Counters such as `changes()` move with the session (`counts.rs`), so SQL
-//! sees no difference.
+//! statements that need no state of their session's connection therefore share one connection,
+//! whose page cache stays warm. Counters such as `changes()` move with the session (`counts.rs`),
+//! so SQL sees no difference.
+//!
+//! A query must not keep that connection from the writes. If it leaves the event loop, or has more
+//! rows than one reply, another connection becomes the shared writer. Its session then runs all
+//! further queries on its own.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use ringlite_replica::DatabaseId;
+use ringlite_replica::request::{SessionId, SessionOptions, Source, Work};
 
+use super::Sql;
 use super::scouts::TimedScout;
 use super::session::SqlSession;
+use super::settings::Settings;
 use super::watch::Stopper;
 
 /// Held by each session that may use a database's shared writer.
@@ -81,6 +88,13 @@ impl Writers {
         }
     }
 
+    /// If this is the stopper of a database's writer, lets a new one take its place.
+    pub(super) fn detach(&mut self, id: DatabaseId, stopper: &Arc<Stopper>) -> bool {
+        let writer = self.0.get_mut(&id);
+        let writer = writer.filter(|it| std::ptr::eq(it.stopper.as_ptr(), Arc::as_ptr(stopper)));
+        writer.map(|it| it.stopper = Weak::new()).is_some()
+    }
+
     /// The writers that are open and not in use, with the time of their last use.
     pub(super) fn idle(&self) -> impl Iterator<Item = (Instant, DatabaseId)> {
         (self.0.iter()).filter_map(|(id, it)| Some((it.session.as_ref()?.cached_since?, *id)))
@@ -96,5 +110,90 @@ impl Writers {
     /// Drops a database's writer, which has become unusable or would keep the database open.
     pub(super) fn forget(&mut self, id: DatabaseId) {
         self.0.remove(&id);
+    }
+}
+
+impl Sql {
+    /// The shared writer of a database, unless it is in use.
+    pub(super) fn writer_of(&mut self, database: DatabaseId) -> Option<Box<SqlSession>> {
+        let connect = || {
+            let handle = self.databases.get(&database)?;
+            let options = SessionOptions::default();
+            let check_steps = self.limits.check_steps;
+            // A session may adopt the connection, so it has the same policy as theirs.
+            let (directory, place) = (self.vacuum_directory.clone(), self.place);
+            let writer =
+                SqlSession::connect(database, handle, options, check_steps, directory, place)
+                    .ok()?;
+            let mut writer = Box::new(writer);
+            writer.make_shared_writer();
+            writer.set_environment(&self.environment).ok()?;
+            Some(writer)
+        };
+        self.writers.take(database, connect)
+    }
+
+    /// Chooses the connection for a request. An autocommit statement runs on the shared writer.
+    pub(super) fn choose_connection(
+        &mut self,
+        id: SessionId,
+        session: Box<SqlSession>,
+        work: Work,
+    ) -> (Box<SqlSession>, Work) {
+        let shareable = session.shareable_write(&work);
+        let Some(shareable) = shareable.or_else(|| session.shareable_read(&work)) else {
+            return (session, work);
+        };
+        let database = session.database_id;
+        let Some(mut writer) = self.writer_of(database) else {
+            return (session, work);
+        };
+        writer.stopper().watch.begin(&self.limits, false, false);
+        writer.stopper().watch.forget_stop();
+        writer.run_for(session.access.clone());
+        // A transaction of the application may have left its settings behind.
+        let is_ready = writer.set_settings(&Settings::NONE).is_ok();
+        if !is_ready || !writer.accepts(&shareable, &self.limits) {
+            self.writers.put_back(database, writer);
+            return (session, work);
+        }
+        writer.stand_in_for(&session);
+        let as_text = |(Source::Prepared { parameters, .. } | Source::Text { parameters, .. })| {
+            Source::text(shareable.sql, parameters)
+        };
+        let work = match work {
+            Work::Execute(source) => Work::Execute(as_text(source)),
+            Work::Query { source, limit } => {
+                let source = as_text(source);
+                Work::Query { source, limit }
+            }
+            batch => batch,
+        };
+        self.sessions.insert(id, Some(session));
+        (writer, work)
+    }
+
+    /// Completes a session's run on the shared writer.
+    pub(super) fn return_writer(&mut self, id: SessionId, mut writer: Box<SqlSession>) {
+        let database = writer.database_id;
+        // State that the application's transaction has left there would affect other sessions.
+        let mut is_reusable = !std::mem::take(&mut writer.was_borrowed) || writer.is_shareable();
+        if writer.has_open_query() {
+            self.writers.detach(database, writer.stopper());
+            is_reusable = false;
+        }
+        if let Some(Some(session)) = self.sessions.get_mut(&id) {
+            if writer.has_open_query() {
+                writer.take_place_of(session);
+                *session = writer;
+                return;
+            }
+            (session.cached_since, session.waits_for_lock) = (writer.cached_since, false);
+            session.rows_memory = writer.rows_memory.take();
+            session.note_delegated(writer.session_counts());
+        }
+        if is_reusable {
+            self.writers.put_back(database, writer);
+        }
     }
 }

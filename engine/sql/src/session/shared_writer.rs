@@ -1,13 +1,16 @@
-//! Runs a session's autocommit writes on the connection that all sessions of a database share.
+//! Runs a session's autocommit statements on the connection that all sessions of a database share.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringlite_replica::request::{Batch, BatchUse, SessionCounts, Source, Work};
-use ringlite_syntax::statement_text::looks_like_lone_write;
+use ringlite_syntax::statement_text::{looks_like_lone_write, starts_as_query};
 
 use super::SqlSession;
 use super::configuration::has_initial_settings;
+use super::read_validation::ReadValidation;
 use crate::authorizer;
+use crate::statement::Statement;
 use crate::watch::RunLimits;
 
 /// A longer text runs on its own connection. It probably contains its values, and would evict
@@ -26,6 +29,15 @@ fn lone_write(batch: &Batch) -> Option<&Arc<str>> {
         [one] if is_plain && batch.progress.from == 0 && is_candidate(&one.sql) => Some(&one.sql),
         _ => None,
     }
+}
+
+/// A statement that the shared writer might run.
+pub(crate) struct Shareable {
+    pub(crate) sql: Arc<str>,
+    /// Its memory use, if its session has compiled it.
+    compiled_bytes: Option<usize>,
+    /// The test that it must pass once the shared writer has compiled it.
+    is_suitable: fn(&Statement) -> bool,
 }
 
 impl SqlSession {
@@ -57,49 +69,77 @@ impl SqlSession {
             .table_exists(Some(c"main"), c"sqlite_schema");
     }
 
-    /// The SQL of `work`, if the shared writer might run it: it executes one statement, and this
-    /// connection has no state. Also returns the statement's memory use, if this connection has
-    /// compiled it. [`SqlSession::accepts_write`] checks whether it is a lone write.
-    pub(crate) fn shareable_write(&self, work: &Work) -> Option<(Arc<str>, Option<usize>)> {
-        if self.cursor.is_some() || !self.is_as_new() {
+    /// The statement of `work`, if it executes one write, and this connection has no state.
+    pub(crate) fn shareable_write(&self, work: &Work) -> Option<Shareable> {
+        let is_suitable = Statement::is_lone_write;
+        let sql = match work {
+            Work::Execute(Source::Text { sql, from: 0, .. }) if is_candidate(sql) => sql,
+            Work::Execute(prepared) => return self.shareable_prepared(prepared, is_suitable),
+            Work::Batch(batch) => lone_write(batch)?,
+            _ => return None,
+        };
+        self.shareable(sql, None, is_suitable)
+    }
+
+    /// The same for a query. One without parameters probably contains its values.
+    pub(crate) fn shareable_read(&self, work: &Work) -> Option<Shareable> {
+        let is_suitable = Statement::is_lone_read;
+        let sql = match work {
+            _ if self.has_long_reads => return None,
+            Work::Query { source, .. } => match source {
+                Source::Text {
+                    sql, parameters, ..
+                } if !parameters.is_empty() => sql,
+                prepared => return self.shareable_prepared(prepared, is_suitable),
+            },
+            _ => return None,
+        };
+        let is_candidate = sql.len() <= TEXT_BYTES_MAX && starts_as_query(sql);
+        is_candidate.then(|| self.shareable(sql, None, is_suitable))?
+    }
+
+    fn shareable_prepared(
+        &self,
+        source: &Source,
+        is_suitable: fn(&Statement) -> bool,
+    ) -> Option<Shareable> {
+        let Source::Prepared {
+            statement,
+            parameters,
+        } = source
+        else {
+            return None;
+        };
+        let kept = self.statements.prepared(*statement)?;
+        let fits = parameters.len() <= kept.statement.parameters() as usize;
+        if !fits || !is_suitable(&kept.statement) {
             return None;
         }
-        Some(match work {
-            Work::Execute(Source::Prepared {
-                statement,
-                parameters,
-            }) => match self.statements.prepared(*statement)? {
-                kept if kept.statement.is_lone_write()
-                    && parameters.len() <= kept.statement.parameters() as usize =>
-                {
-                    (
-                        kept.statement.shared_text(TEXT_BYTES_MAX)?,
-                        Some(kept.bytes),
-                    )
-                }
-                _ => return None,
-            },
-            Work::Execute(Source::Text { sql, from: 0, .. }) if is_candidate(sql) => {
-                (Arc::clone(sql), None)
-            }
-            Work::Batch(batch) if let Some(sql) = lone_write(batch) => (Arc::clone(sql), None),
-            _ => return None,
+        let sql = kept.statement.shared_text(TEXT_BYTES_MAX)?;
+        self.shareable(&sql, Some(kept.bytes), is_suitable)
+    }
+
+    fn shareable(
+        &self,
+        sql: &Arc<str>,
+        compiled_bytes: Option<usize>,
+        is_suitable: fn(&Statement) -> bool,
+    ) -> Option<Shareable> {
+        (self.cursor.is_none() && self.is_as_new()).then(|| Shareable {
+            sql: Arc::clone(sql),
+            compiled_bytes,
+            is_suitable,
         })
     }
 
-    /// Whether this connection can run a text for any session: it must be a single write that
-    /// depends only on the database and the change counts. A statement that its session has already
-    /// compiled must not evict others from the cache.
-    pub(crate) fn accepts_write(
-        &mut self,
-        sql: &str,
-        compiled_bytes: Option<usize>,
-        limits: &RunLimits,
-    ) -> bool {
-        if let Some(cached) = self.statements.cached(sql) {
-            return cached.is_lone_write();
+    /// Whether this connection can run a statement for any session: it must depend only on the
+    /// database and the change counts. One that its session has already compiled must not evict
+    /// others from the cache.
+    pub(crate) fn accepts(&mut self, shareable: &Shareable, limits: &RunLimits) -> bool {
+        if let Some(cached) = self.statements.cached(&shareable.sql) {
+            return (shareable.is_suitable)(cached);
         }
-        if compiled_bytes.is_some_and(|bytes| !self.statements.has_space_for(bytes)) {
+        if (shareable.compiled_bytes).is_some_and(|bytes| !self.statements.has_space_for(bytes)) {
             return false;
         }
         self.load_schema();
@@ -110,19 +150,45 @@ impl SqlSession {
         };
         let watch = Arc::clone(self.connection.watch());
         watch.begin(&limits, false, false);
-        watch.trial(|| self.compiles_lone_write(sql))
+        let sqlite = Rc::clone(self.connection.sqlite());
+        authorizer::without_private_state(&sqlite, || watch.trial(|| self.compiles(shareable)))
     }
 
-    fn compiles_lone_write(&mut self, sql: &str) -> bool {
+    fn compiles(&mut self, shareable: &Shareable) -> bool {
+        let sql = &*shareable.sql;
         let Ok(Some(ready)) = self.take_text(sql, 0) else {
             // The session's own connection will report the error.
             return false;
         };
-        let takes = ready.end == sql.len() && ready.statement.is_lone_write();
+        let takes = ready.end == sql.len() && (shareable.is_suitable)(&ready.statement);
         self.statements
             .keep(&self.connection, ready.statement, ready.home);
         // A statement that is not cached would be compiled again when it runs.
         takes && self.statements.cached(sql).is_some()
+    }
+
+    /// Prepares the shared writer for a statement of this session.
+    pub(crate) fn stand_in_for(&mut self, session: &Self) {
+        self.set_counts(session.session_counts());
+        self.options.declares_types = session.options.declares_types;
+    }
+
+    /// Whether a query waits for its client to fetch more rows.
+    pub(crate) fn has_open_query(&self) -> bool {
+        self.cursor.is_some()
+    }
+
+    /// Makes the shared writer the connection of a session, whose query is still open on it.
+    pub(crate) fn take_place_of(&mut self, session: &mut Self) {
+        // All have their initial values, but the session's choice must outlast a new default.
+        let settings = authorizer::settings(session.connection.sqlite());
+        authorizer::set_settings(self.connection.sqlite(), settings);
+        session.statements.drop_compiled();
+        std::mem::swap(&mut self.statements, &mut session.statements);
+        std::mem::swap(&mut self.configuration, &mut session.configuration);
+        self.reads = ReadValidation::new(session.options.repeats_reads);
+        (self.options, self.user) = (session.options, session.user.take());
+        (self.is_writer, self.has_long_reads) = (false, true);
     }
 
     /// The counts of the session, on whichever connection its last statement ran.

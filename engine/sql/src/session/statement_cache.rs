@@ -373,8 +373,12 @@ mod tests {
             event_loop_time: Duration::MAX,
             ..RunLimits::default()
         };
-        assert!(!session.accepts_write(insert, None, &unlimited));
-        assert!(session.accepts_write("INSERT INTO t SELECT * FROM v1", None, &unlimited));
+        let mut accepts = |sql: &str| {
+            let shareable = session.shareable_write(&Work::execute(sql, Vec::new()));
+            session.accepts(&shareable.unwrap(), &unlimited)
+        };
+        assert!(!accepts(insert));
+        assert!(accepts("INSERT INTO t SELECT * FROM v1"));
     }
 
     /// The shared writer has little time for each compilation, so it could otherwise start to load

@@ -19,6 +19,7 @@ pub(crate) struct SuspendedSession {
     pub(crate) options: SessionOptions,
     pub(crate) settings: Settings,
     counts: SessionCounts,
+    has_long_reads: bool,
     configuration: Configuration,
     recording: Recording,
     /// Only their texts.
@@ -58,6 +59,7 @@ impl SqlSession {
             options: self.options,
             settings: authorizer::settings(self.connection.sqlite()),
             counts: self.session_counts(),
+            has_long_reads: self.has_long_reads,
             configuration: self.configuration,
             recording: self.recording,
             statements: self.statements,
@@ -71,7 +73,7 @@ impl SqlSession {
         self.set_settings(&suspended.settings)?;
         self.set_counts(suspended.counts);
         self.run_for(suspended.access.take());
-        self.user = suspended.user.take();
+        (self.user, self.has_long_reads) = (suspended.user.take(), suspended.has_long_reads);
         std::mem::swap(&mut self.configuration, &mut suspended.configuration);
         std::mem::swap(&mut self.recording, &mut suspended.recording);
         std::mem::swap(&mut self.statements, &mut suspended.statements);

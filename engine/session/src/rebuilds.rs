@@ -38,9 +38,11 @@ const CHILDREN: &str = r#"
     SELECT child.name
     FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
     WHERE child.type = 'table' AND lower("table") = ?"#;
-const DELETE_TRIGGERS: &str = "
+/// It includes those that only have such a statement in their body.
+const INSERT_AND_DELETE_TRIGGERS: &str = "
     SELECT name FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
-    WHERE type = 'trigger' AND lower(tbl_name) = ? AND instr(lower(sql), 'delete')";
+    WHERE type = 'trigger' AND lower(tbl_name) = ?
+        AND (instr(lower(sql), 'insert') OR instr(lower(sql), 'delete'))";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
@@ -125,7 +127,9 @@ impl Rebuilds {
                 self.has_switched_off = switch_off(tx).await?;
             }
         } else if let Some(table) = self.restored_table(place) {
-            set_rows_aside(tx, table).await?;
+            if !set_rows_aside(tx, table).await? {
+                self.restores.remove(&place);
+            }
         } else if self.outline.begins_rebuild(place) {
             // It does so only if foreign keys are on by default, or were off in the transaction.
             let were_on = switch_off(tx).await?;
@@ -158,7 +162,7 @@ impl Rebuilds {
         {
             return Err(T::rejection(format!(
                 "it would duplicate every row of {table}. If it restores them after a rebuild, \
-                 empty that table first: Ringlite keeps the child rows of a rebuilt table"
+                 delete those rows first: Ringlite keeps the child rows of a rebuilt table"
             )));
         }
         Ok(())
@@ -195,26 +199,30 @@ impl Rebuilds {
     }
 }
 
-/// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach.
-async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<(), T::Error> {
-    if !names(tx, DELETE_TRIGGERS, table).await?.is_empty() {
-        return Err(unclear_restore::<T>(
-            table,
-            "that table has a DELETE trigger",
-        ));
-    }
+/// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach. Returns false if
+/// there are none.
+async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
     let keys = names(tx, CASCADING_COLUMNS, table).await?;
     let keys = Vec::from_iter(keys.iter().map(|key| format!("{} NOTNULL", quoted(key))));
     let rows = match keys.is_empty() {
         true => in_main(table),
         false => format!("{} WHERE {}", in_main(table), keys.join(" OR ")),
     };
+    if count(tx, &rows).await? == 0 {
+        return Ok(false);
+    }
+    if !names(tx, INSERT_AND_DELETE_TRIGGERS, table)
+        .await?
+        .is_empty()
+    {
+        return Err(unclear_restore::<T>(table, "that would fire its triggers"));
+    }
     let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));
     tx.values(&copy, Vec::new()).await?;
     let were_on = switch_off(tx).await?;
     tx.values(&format!("DELETE FROM {rows}"), Vec::new())
         .await?;
-    switch_on_if(tx, were_on).await
+    switch_on_if(tx, were_on).await.map(|()| true)
 }
 
 /// Compares the table with [`FORMER`], and drops that. Only children could notice new rowids.
@@ -236,7 +244,7 @@ fn unclear_restore<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
     T::rejection(format!(
         "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
          a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
-         replace them, add DELETE FROM {table} directly after the DROP"
+         replace some, delete those between the copy and the DROP"
     ))
 }
 

@@ -344,10 +344,19 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
         format!("{restore} WHERE false"),
         "INSERT INTO child SELECT NULL FROM saved".to_owned(),
         format!("{trigger} {restore}"),
+        format!(
+            "{} {restore}",
+            trigger.replace("AFTER DELETE", "AFTER INSERT")
+        ),
     ] {
         let error = children_after(&format!("{save} {REBUILD} {unclear}")).unwrap_err();
         assert!(error.starts_with("seems to restore the rows"), "{error}");
     }
+    let advised = format!(
+        "INSERT INTO child VALUES (NULL); {save} DELETE FROM child WHERE id; {REBUILD} {trigger}
+         {restore} WHERE id"
+    );
+    assert_eq!(children_after(&advised), Ok((2, 1)));
     let joined = format!("{save} {restore} JOIN parent USING (id)");
     let error = children_after(&joined).unwrap_err();
     assert!(
@@ -393,7 +402,7 @@ fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
         let pool = single(":memory:").await;
         let steps = migrator(&[TABLES, save, REBUILD, restore, &merge]);
         let error = steps.run(&pool).await.unwrap_err();
-        assert!(error.to_string().contains("empty that table"), "{error}");
+        assert!(error.to_string().contains("delete those rows"), "{error}");
         assert_eq!(count(&pool, "child").await, 1);
         pool.execute("DELETE FROM child").await.unwrap();
         steps.run(&pool).await.unwrap();

@@ -36,6 +36,7 @@ use self::call::{Conclusion, FollowUp, Stage};
 pub use self::destination::Destination;
 pub use self::failure::{Attempted, Failure};
 use self::order::{CallOrder, Follows};
+pub use self::private_state::reports_lost_state;
 pub(crate) use self::private_state::{PrivateState, reads_counts};
 use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};

@@ -45,7 +45,7 @@ enum Operation {
 impl Operation {
     async fn run(self, session: &Session) -> Result<Reply, Error> {
         match self {
-            Self::Run(work) => return session.run(work).await,
+            Self::Run(work) => return session.run_for_caller(work).await,
             Self::Begin(level, statement) => session.begin(level, statement).await?,
             Self::Commit(level) => session.commit(level).await?,
             Self::Rollback(level) => session.roll_back(level).await?,
@@ -63,6 +63,8 @@ pub struct RingliteConnection {
     depth: usize,
     /// The transaction that SQL has begun, as the caller sees it. It outlasts a loss.
     nesting: Nesting,
+    /// Whether its commit has just failed by a loss. The caller may still send a `ROLLBACK`.
+    has_lost_commit: bool,
     plans: HashMap<SqlStr, Plan>,
     plans_max: usize,
     closing_pragmas: Vec<String>,
@@ -84,6 +86,7 @@ impl RingliteConnection {
             pending: Mutex::default(),
             depth: 0,
             nesting: Nesting::default(),
+            has_lost_commit: false,
             plans: HashMap::new(),
             plans_max: options.plans_max,
             closing_pragmas: options.closing_pragmas.clone(),
@@ -181,13 +184,15 @@ impl RingliteConnection {
     pub(crate) async fn write(&mut self, work: Work) -> Result<Reply, Error> {
         self.queue(Operation::Run(work));
         let reply = self.settle().await;
+        self.session.mark_error_seen();
         self.show_to_caller(reply)
     }
 
     /// Runs work that is cancelled if this future is dropped.
     pub(crate) async fn read(&mut self, work: Work) -> Result<Reply, Error> {
         drop(self.settle().await);
-        let reply = self.session.run(work).await;
+        let reply = self.session.run_for_caller(work).await;
+        self.session.mark_error_seen();
         self.show_to_caller(reply)
     }
 
@@ -196,6 +201,7 @@ impl RingliteConnection {
     /// sqlx's own transactions, they always do.
     fn show_to_caller(&mut self, reply: Result<Reply, Error>) -> Result<Reply, Error> {
         self.replied = reply.is_ok().then(Instant::now);
+        self.has_lost_commit = false;
         let ends_loss = |error: &Error| !is_retryable(error) || !self.nesting.is_open();
         if self.depth == 0 && reply.as_ref().is_err_and(ends_loss) {
             self.session.forget_loss();
@@ -211,6 +217,9 @@ impl RingliteConnection {
             return self.write(work).await.map(drop);
         }
         let verb = first_keyword(sql);
+        if std::mem::take(&mut self.has_lost_commit) && is_one_of(verb, &["ROLLBACK"]) {
+            return Ok(());
+        }
         if is_one_of(verb, &["BEGIN"]) {
             self.session.forget_loss();
         }
@@ -229,6 +238,7 @@ impl RingliteConnection {
             if is_one_of(verb, &["ROLLBACK"]) {
                 return Ok(());
             }
+            self.has_lost_commit = true;
         }
         result
     }
@@ -242,6 +252,7 @@ impl RingliteConnection {
         steps.iter().for_each(|step| self.nesting.follow(&step.sql));
         if has_failed && !self.nesting.is_open() {
             self.session.forget_loss();
+            self.has_lost_commit = true;
         }
     }
 

@@ -32,32 +32,38 @@ pub(super) enum Part {
     Attached(String),
 }
 
+const LOST: &str = "was lost with the connection to the leader";
+
+/// Whether this is the error of the first statement that needs a lost part of its session's state.
+pub fn reports_lost_state(error: &Error) -> bool {
+    matches!(error, Error::Misuse { what, .. } if what.contains(LOST))
+}
+
 impl Part {
     /// The error of a statement that needs it.
     pub(super) fn error(&self) -> Error {
-        let lost = "was lost with the connection to the leader";
         let (code, what) = match self {
             Self::Count(name) => (
                 ffi::SQLITE_ABORT,
-                format!("the value of {name}() {lost}: use RETURNING, or a transaction"),
+                format!("the value of {name}() {LOST}: use RETURNING, or a transaction"),
             ),
             Self::Temporary(Object {
                 table,
                 trigger: None,
             }) => (
                 ffi::SQLITE_ERROR,
-                format!("no such table: {table}: this temporary table {lost}; create it again"),
+                format!("no such table: {table}: this temporary table {LOST}; create it again"),
             ),
             Self::Temporary(Object {
                 trigger: Some(name),
                 ..
             }) => (
                 ffi::SQLITE_ABORT,
-                format!("the temporary trigger {name} {lost}: create it again"),
+                format!("the temporary trigger {name} {LOST}: create it again"),
             ),
             Self::Attached(alias) => (
                 ffi::SQLITE_ERROR,
-                format!("the attached database {alias} {lost}: attach it again"),
+                format!("the attached database {alias} {LOST}: attach it again"),
             ),
         };
         Error::misuse(code, what)

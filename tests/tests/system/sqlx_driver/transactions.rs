@@ -102,10 +102,35 @@ fn the_rest_of_a_lost_transaction_that_sql_has_begun_fails_up_to_its_end() {
                 connection.begin().await.unwrap_err();
             }
             assert_eq!(connection.execute(end).await.is_ok(), succeeds, "{end}");
+            if end.ends_with("COMMIT") {
+                connection.execute("ROLLBACK").await.unwrap();
+            }
             insert(&mut connection, number).await.unwrap();
         }
         drop(connection);
         assert_eq!(numbers(&pool).await, [1, 2, 3, 4, 5, 6]);
+    });
+}
+
+#[test]
+fn a_lost_temporary_table_that_only_a_dropped_write_has_met_is_reported_to_the_next() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let url = format!("ringlite://{}/app", nodes.nodes[0].address);
+    block_on(async {
+        let pool = single(&url).await;
+        let mut connection = pool.acquire().await.unwrap();
+        connection.execute("CREATE TEMP TABLE t (n)").await.unwrap();
+        nodes.kill(0);
+        let dropped = abandon_after(1, insert(&mut connection, 1)).await;
+        nodes.restart(0);
+        if dropped.is_none() {
+            let error = insert(&mut connection, 2).await.unwrap_err();
+            assert!(error.to_string().contains("was lost"), "{error}");
+        }
+        insert(&mut connection, 3).await.unwrap();
+        drop(connection);
+        assert_eq!(numbers(&pool).await, [3]);
     });
 }
 

@@ -86,11 +86,16 @@ impl<'c> Executor<'c> for &'c mut RingliteConnection {
     {
         Box::pin(async move {
             let plan = self.plan(&sql, true)?;
-            // Later statements may depend on the effects of the first.
-            let columns = match plan.first() {
-                Some(step) => self.check(step).await?,
-                None => Arc::default(),
-            };
+            let mut first = None;
+            for step in plan.iter() {
+                let columns = self.check(step).await?;
+                first.get_or_insert(columns);
+                // It may create what the later statements need.
+                if step.kind == StepKind::Other {
+                    break;
+                }
+            }
+            let columns = first.unwrap_or_default();
             Ok(RingliteStatement {
                 parameters: plan.iter().map(Step::parameter_count).sum(),
                 sql,

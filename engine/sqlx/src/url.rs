@@ -90,6 +90,9 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
             mode,
         ));
     }
+    if others.contains(&"vfs=memdb") {
+        return Err("Ringlite has no VFS memdb: use mode=memory".to_owned());
+    }
     if path.starts_with(GENERATED) {
         return Ok(Parsed::Temporary(Temporary::Generated(path.to_owned())));
     }

@@ -140,6 +140,8 @@ fn preparing_a_write_does_not_wait_for_the_write_lock() {
         let (pool, other) = (single(url).await, single(url).await);
         let holder = pool.begin_with("BEGIN IMMEDIATE").await.unwrap();
         other.prepare("DELETE FROM t".into_sql_str()).await.unwrap();
+        let later = "DELETE FROM t; SELECT * FROM missing".into_sql_str();
+        other.prepare(later).await.unwrap_err();
         holder.commit().await.unwrap();
     });
 }

@@ -112,7 +112,7 @@ async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
     let context = StepContext {
         // SQLite would ignore the step's own PRAGMAs, since they are within a transaction.
         expects_cascades: tx.query_as::<bool>("PRAGMA foreign_keys", ())? == [true],
-        ..StepContext::default()
+        keeps_children: false,
     };
     let mut rebuilds = Rebuilds::new(statement_texts(sql));
     for (place, statement) in statement_texts(sql).enumerate() {

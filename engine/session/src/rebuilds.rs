@@ -14,9 +14,12 @@ use std::collections::BTreeSet;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
+use ringlite_syntax::tokens::{tokens, unquoted};
 
 use self::outline::{Action, Outline};
 
+const FOREIGN_KEYS: &str = "foreign_keys";
+const LEGACY_RENAME: &str = "legacy_alter_table";
 /// The rows of a table from before the statement that restores it.
 const FORMER: &str = "temp.ringlite_former_rows";
 /// The tables that a deletion from the table `?1` reaches by cascade.
@@ -43,6 +46,9 @@ const INSERT_AND_DELETE_TRIGGERS: &str = "
     SELECT name FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
     WHERE type = 'trigger' AND lower(tbl_name) = ?
         AND (instr(lower(sql), 'insert') OR instr(lower(sql), 'delete'))";
+/// The SQL of those that may mention a table.
+const VIEWS_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema \
+    WHERE type IN ('view', 'trigger') AND instr(lower(sql), ?)";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
@@ -63,14 +69,12 @@ pub trait StepTransaction {
 }
 
 /// The circumstances in which a statement of a step runs.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct StepContext {
     /// Whether the step may count on a `DROP TABLE` to delete child rows.
     pub expects_cascades: bool,
     /// Whether a `DROP TABLE` keeps child rows even if the step does not rebuild that table.
     pub keeps_children: bool,
-    /// Whether the statement has its transaction to itself.
-    pub autocommits: bool,
 }
 
 /// Surrounds each statement of a step with [`Rebuilds::before`] and [`Rebuilds::after`].
@@ -78,8 +82,8 @@ pub struct Rebuilds {
     outline: Outline,
     /// The statements that restore a table whose rows a drop has kept.
     restores: BTreeSet<usize>,
-    /// Whether foreign keys are off only for the running statement.
-    has_switched_off: bool,
+    /// The PRAGMAs that restore the settings after the running statement.
+    undo: Vec<String>,
     /// If that copies rows into a child table: their number before it.
     rows_before: Option<i64>,
 }
@@ -90,7 +94,7 @@ impl Rebuilds {
         Self {
             outline: Outline::new(statements),
             restores: BTreeSet::new(),
-            has_switched_off: false,
+            undo: Vec::new(),
             rows_before: None,
         }
     }
@@ -113,27 +117,31 @@ impl Rebuilds {
         place: usize,
         context: StepContext,
     ) -> Result<(), T::Error> {
-        (self.has_switched_off, self.rows_before) = (false, None);
+        (self.undo, self.rows_before) = (Vec::new(), None);
         if self.dropped_table(place).is_some() {
             if context.expects_cascades {
                 self.find_restores(tx, place).await?;
             }
-            // If the table was renamed in this transaction, the node keeps the rows, and also
-            // directs their foreign keys to the replacement.
-            let rebuild = self.outline.rebuild(place);
-            let is_left_to_node = (rebuild.as_ref())
-                .is_some_and(|it| it.rename.is_some() && !it.is_split && !context.autocommits);
-            if (rebuild.is_some() || context.keeps_children) && !is_left_to_node {
-                self.has_switched_off = switch_off(tx).await?;
+            if context.keeps_children || self.outline.rebuild(place).is_some() {
+                self.undo.extend(switch(tx, FOREIGN_KEYS, false).await?);
             }
         } else if let Some(table) = self.restored_table(place) {
             if !set_rows_aside(tx, table).await? {
                 self.restores.remove(&place);
             }
         } else if self.outline.begins_rebuild(place) {
-            // It does so only if foreign keys are on by default, or were off in the transaction.
-            let were_on = switch_off(tx).await?;
-            switch_on_if(tx, were_on).await?;
+            // Foreign keys, views and triggers then keep the old name, and so get the replacement.
+            self.undo.extend(switch(tx, LEGACY_RENAME, true).await?);
+            self.undo.extend(switch(tx, FOREIGN_KEYS, false).await?);
+        } else if let Some(table) = self.outline.replacement(place) {
+            // An ordinary rename fails while they lack their table. With foreign keys on, a legacy
+            // one differs only in leaving views and triggers alone.
+            let texts = names(tx, VIEWS_AND_TRIGGERS, table).await?;
+            let is_table = |word: &str| unquoted(word).eq_ignore_ascii_case(table);
+            if !texts.iter().any(|sql| tokens(sql).any(is_table)) {
+                self.undo.extend(switch(tx, LEGACY_RENAME, true).await?);
+                self.undo.extend(switch(tx, FOREIGN_KEYS, true).await?);
+            }
         } else if let Some(table) = self.outline.first_copy_into(place)
             && context.expects_cascades
             && !names(tx, CASCADING_COLUMNS, table).await?.is_empty()
@@ -148,7 +156,7 @@ impl Rebuilds {
     /// # Errors
     /// The step has lost or duplicated child rows, and must be rolled back.
     pub async fn after<T: StepTransaction>(&self, tx: &T, place: usize) -> Result<(), T::Error> {
-        switch_on_if(tx, self.has_switched_off).await?;
+        run_all(tx, &self.undo).await?;
         if let Some(table) = self.restored_table(place)
             && !has_its_rows_back(tx, table).await?
         {
@@ -190,6 +198,7 @@ impl Rebuilds {
         if !is_main || names(tx, COLUMNS_IN_MAIN, table).await?.is_empty() {
             return Ok(());
         }
+        let table = self.outline.rebuild(place).map_or(&**table, |it| it.name);
         for child in names(tx, DESCENDANTS, table).await? {
             if count(tx, &in_main(&child)).await? > 0 {
                 (self.restores).extend(self.outline.restore(place, table, &child));
@@ -219,10 +228,9 @@ async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<bool,
     }
     let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));
     tx.values(&copy, Vec::new()).await?;
-    let were_on = switch_off(tx).await?;
-    tx.values(&format!("DELETE FROM {rows}"), Vec::new())
-        .await?;
-    switch_on_if(tx, were_on).await.map(|()| true)
+    let mut statements = vec![format!("DELETE FROM {rows}")];
+    statements.extend(switch(tx, FOREIGN_KEYS, false).await?);
+    run_all(tx, &statements).await.map(|()| true)
 }
 
 /// Compares the table with [`FORMER`], and drops that. Only children could notice new rowids.
@@ -248,18 +256,23 @@ fn unclear_restore<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
     ))
 }
 
-/// Returns whether foreign keys were on.
-async fn switch_off<T: StepTransaction>(tx: &T) -> Result<bool, T::Error> {
-    let were_on = tx.values("PRAGMA foreign_keys", Vec::new()).await? == [Value::Integer(1)];
-    if were_on {
-        tx.values("PRAGMA foreign_keys = OFF", Vec::new()).await?;
+/// Sets a PRAGMA. If that changes it, returns the statement that sets it back.
+async fn switch<T: StepTransaction>(
+    tx: &T,
+    name: &str,
+    is_on: bool,
+) -> Result<Option<String>, T::Error> {
+    let pragma = format!("PRAGMA {name}");
+    if tx.values(&pragma, Vec::new()).await? == [Value::Integer(is_on.into())] {
+        return Ok(None);
     }
-    Ok(were_on)
+    run_all(tx, &[format!("{pragma} = {is_on}")]).await?;
+    Ok(Some(format!("{pragma} = {}", !is_on)))
 }
 
-async fn switch_on_if<T: StepTransaction>(tx: &T, were_on: bool) -> Result<(), T::Error> {
-    if were_on {
-        tx.values("PRAGMA foreign_keys = ON", Vec::new()).await?;
+async fn run_all<T: StepTransaction>(tx: &T, statements: &[String]) -> Result<(), T::Error> {
+    for sql in statements {
+        tx.values(sql, Vec::new()).await?;
     }
     Ok(())
 }

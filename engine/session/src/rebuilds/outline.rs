@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
+use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,6 @@ pub(super) enum Action {
         table: String,
         schema: Option<String>,
     },
-    TransactionControl,
     Other,
 }
 
@@ -34,13 +33,13 @@ struct Statement {
     sources: BTreeSet<String>,
 }
 
-/// The statements that replace a dropped table with another one that has rows.
+/// The replacement of a dropped table with another one that has rows.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Rebuild {
+pub(super) struct Rebuild<'a> {
+    /// The name that the replacement takes.
+    pub(super) name: &'a str,
     /// The rename that has moved the old table out of the way, if it was not dropped first.
-    pub(super) rename: Option<usize>,
-    /// Whether a transaction may end between that and the drop.
-    pub(super) is_split: bool,
+    rename: Option<usize>,
 }
 
 /// The statements of a step. Each is identified by its *place*, which counts from 0.
@@ -60,32 +59,30 @@ impl Outline {
     }
 
     /// The rebuild to which the `DROP TABLE` at this place belongs.
-    pub(super) fn rebuild(&self, place: usize) -> Option<Rebuild> {
+    pub(super) fn rebuild(&self, place: usize) -> Option<Rebuild<'_>> {
         let Action::Drop { table, .. } = self.action(place) else {
             return None;
         };
+        let is_filled = |name, from: usize| self.0[from..].iter().any(|it| it.fills(name));
+        let is_kept = |name, from: usize| {
+            let last = (self.0[from..].iter()).rfind(|it| it.fills(name) || it.frees(name));
+            last.is_some_and(|it| it.fills(name))
+        };
         let mut name = table;
-        for rename in (0..place).rev() {
-            match self.action(rename) {
+        for at in (0..place).rev().filter(|_| !is_kept(table, place)) {
+            match self.action(at) {
                 Action::Rename { from, to } if to == name => name = from,
                 _ => continue,
             }
-            // A temporary name is used again for the next table, but is free in the end.
-            let mut later = self.0[rename..].iter();
-            let last = later.rfind(|it| it.fills(name) || it.frees(name));
-            if last.is_some_and(|it| it.fills(name)) {
-                let ends = |it: &Statement| it.action == Action::TransactionControl;
-                return Some(Rebuild {
-                    rename: Some(rename),
-                    is_split: self.0[rename..place].iter().any(ends),
-                });
+            // The temporary name of an earlier rebuild may be used again for another table.
+            let is_original = !self.0[..at].iter().any(|it| it.creates(name));
+            if is_kept(name, at) || is_original && is_filled(name, at) {
+                let rename = Some(at);
+                return Some(Rebuild { name, rename });
             }
         }
-        let is_refilled = self.0[place..].iter().any(|later| later.fills(table));
-        is_refilled.then_some(Rebuild {
-            rename: None,
-            is_split: false,
-        })
+        let (name, rename) = (table, None);
+        is_filled(table, place).then_some(Rebuild { name, rename })
     }
 
     /// Whether the statement renames a table to make room for its replacement.
@@ -93,6 +90,15 @@ impl Outline {
         let mut rebuilds = (place..self.0.len()).filter_map(|drop| self.rebuild(drop));
         matches!(self.action(place), Action::Rename { .. })
             && rebuilds.any(|rebuild| rebuild.rename == Some(place))
+    }
+
+    /// The name of a table that this statement renames into the room that was made so.
+    pub(super) fn replacement(&self, place: usize) -> Option<&str> {
+        let Action::Rename { from, to } = self.action(place) else {
+            return None;
+        };
+        let freed = self.0[..place].iter().rposition(|it| it.frees(to))?;
+        self.begins_rebuild(freed).then_some(from)
     }
 
     /// The first statement that restores `child` from a copy that was made before the drop of
@@ -159,6 +165,10 @@ impl Statement {
         }
     }
 
+    fn creates(&self, name: &str) -> bool {
+        matches!(&self.action, Action::Create { table, .. } if table == name)
+    }
+
     fn frees(&self, name: &str) -> bool {
         match &self.action {
             Action::Drop { table, .. } | Action::Rename { from: table, .. } => table == name,
@@ -168,9 +178,6 @@ impl Statement {
 }
 
 fn action_of(sql: &str) -> Option<Action> {
-    if controls_transaction(sql) {
-        return Some(Action::TransactionControl);
-    }
     // Only what precedes a parenthesis, so as not to find a keyword in a column or a trigger.
     let head = Vec::from_iter(tokens(sql).take_while(|word| *word != "(").take(12));
     let table = || name_after(head.iter().copied(), "TABLE");
@@ -268,18 +275,20 @@ mod tests {
 
     #[test]
     fn a_table_that_was_renamed_is_rebuilt_if_its_former_name_is_taken() {
-        let rebuild = |middle: &str| {
-            let (outline, place) =
-                outline(&format!("ALTER TABLE a RENAME TO b; {middle} DROP TABLE b"));
-            outline.rebuild(place).map(|it| (it.rename, it.is_split))
-        };
         let (fill, free) = ("INSERT INTO a VALUES (1);", "ALTER TABLE a RENAME TO c;");
-        assert_eq!(rebuild(fill), Some((Some(0), false)));
-        assert_eq!(rebuild(&format!("{fill} END;")), Some((Some(0), true)));
-        assert_eq!(rebuild(&format!("{fill} {free}")), None);
-        assert_eq!(rebuild(""), None);
-        let reuses = format!("{fill} DROP TABLE b; ALTER TABLE c RENAME TO b;");
-        assert_eq!(rebuild(&reuses), Some((Some(0), false)));
+        let reuse = "ALTER TABLE c RENAME TO b;";
+        for (before, after, expected) in [
+            ("", fill, Some("a")),
+            ("", &format!("{fill} {free}"), Some("a")),
+            ("", &format!("{fill} {reuse} DROP TABLE b"), Some("a")),
+            ("", &format!("{fill} {reuse}"), Some("b")),
+            ("CREATE TABLE a (n);", &format!("{fill} {free}"), None),
+            ("", "", None),
+        ] {
+            let sql = format!("{before} ALTER TABLE a RENAME TO b; DROP TABLE b; {after}");
+            let (outline, place) = outline(&sql);
+            assert_eq!(outline.rebuild(place).map(|it| it.name), expected, "{sql}");
+        }
     }
 
     #[test]

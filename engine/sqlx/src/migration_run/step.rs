@@ -263,7 +263,6 @@ impl<'a> Step<'a> {
             // SQLite ignores the choices that were made within a transaction.
             expects_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
             keeps_children,
-            autocommits: is_wrapped,
         };
         self.rebuilds.before(self.session, place, context).await?;
         self.execute(&self.plan[place]).await?;

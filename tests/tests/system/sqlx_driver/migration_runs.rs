@@ -310,6 +310,31 @@ fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on()
 }
 
 #[test]
+fn children_refer_to_the_new_table_at_once_if_the_old_one_is_renamed_first() {
+    let create = |name| {
+        format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES (1);")
+    };
+    let rename = "CREATE VIEW v AS SELECT * FROM parent; ALTER TABLE parent RENAME TO old;";
+    let swap = format!(
+        "{} {rename} ALTER TABLE new RENAME TO parent;",
+        create("new")
+    );
+    let off = format!("PRAGMA foreign_keys = OFF; {swap} PRAGMA foreign_keys = ON;");
+    for rebuild in [format!("{rename} {}", create("parent")), swap, off] {
+        for (then, children) in [
+            (
+                "ALTER TABLE parent RENAME TO later; UPDATE child SET id = 1",
+                1,
+            ),
+            ("DELETE FROM parent WHERE id IN v", 0),
+        ] {
+            let step = format!("{rebuild} DROP TABLE old; {then}");
+            assert_eq!(children_after(&step), Ok((children, children)), "{step}");
+        }
+    }
+}
+
+#[test]
 fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
     let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
         CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";

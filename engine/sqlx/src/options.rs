@@ -132,10 +132,12 @@ impl RingliteConnectOptions {
     }
 
     fn temporary(&self) -> Option<Temporary> {
-        let name = || Temporary::Named(self.filename.to_string_lossy().into_owned());
+        let name = self.filename.to_string_lossy();
         match &self.source {
             Source::Temporary(temporary) => Some(temporary.clone()),
-            _ if self.is_in_memory && self.shares_cache => Some(name()),
+            _ if self.is_in_memory && self.shares_cache && name.starts_with("file:") => {
+                Some(Temporary::Named(name.into_owned()))
+            }
             _ => self.is_in_memory.then_some(Temporary::Private),
         }
     }
@@ -164,7 +166,7 @@ impl RingliteConnectOptions {
         self.change_sharing(|options| options.is_in_memory = is_in_memory)
     }
 
-    /// Whether [`in_memory`](Self::in_memory) options with the same file name share their database.
+    /// Whether [`in_memory`](Self::in_memory) options with the same `file:` name share a database.
     #[must_use]
     pub fn shared_cache(self, shares_cache: bool) -> Self {
         self.change_sharing(|options| options.shares_cache = shares_cache)

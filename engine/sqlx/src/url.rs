@@ -106,7 +106,8 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
     if !others.is_empty() || mode == Mode::ReadOnly {
         return Err("an in-memory database takes only mode=memory and cache".to_owned());
     }
-    let is_shared = !is_anonymous && is_shared.unwrap_or(mode == Mode::Memory);
+    // SQLite shares a database by its name only if that is a URI.
+    let is_shared = path.starts_with("file:") && is_shared.unwrap_or(mode == Mode::Memory);
     Ok(Parsed::Temporary(match is_shared {
         true => Temporary::Named(path.to_owned()),
         false => Temporary::generate(),

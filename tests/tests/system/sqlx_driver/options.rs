@@ -128,6 +128,9 @@ fn temporary_databases_are_shared_as_in_sqlite() {
         let private = RingliteConnectOptions::new().in_memory(true);
         let both = [creates(private.clone()).await, creates(private).await];
         assert!(both[0].0 && both[1].0);
+        let no_uri = || creates("sqlite://test.db?mode=memory".parse().unwrap());
+        let both = [no_uri().await, no_uri().await];
+        assert!(both[0].0 && both[1].0);
 
         let (_, pool) = creates("sqlite::memory:".parse().unwrap()).await;
         let options = pool.connect_options();

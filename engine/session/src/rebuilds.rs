@@ -14,12 +14,10 @@ use std::collections::BTreeSet;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
-use ringlite_syntax::tokens::{tokens, unquoted};
 
 use self::outline::{Action, Outline};
 
 const FOREIGN_KEYS: &str = "foreign_keys";
-const LEGACY_RENAME: &str = "legacy_alter_table";
 /// The rows of a table from before the statement that restores it.
 const FORMER: &str = "temp.ringlite_former_rows";
 /// The tables that a deletion from the table `?1` reaches by cascade.
@@ -46,9 +44,8 @@ const INSERT_AND_DELETE_TRIGGERS: &str = "
     SELECT name FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
     WHERE type = 'trigger' AND lower(tbl_name) = ?
         AND (instr(lower(sql), 'insert') OR instr(lower(sql), 'delete'))";
-/// The SQL of those that may mention a table.
-const VIEWS_AND_TRIGGERS: &str = "SELECT sql FROM main.sqlite_schema \
-    WHERE type IN ('view', 'trigger') AND instr(lower(sql), ?)";
+const STORED_NAME: &str =
+    "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND lower(name) = ?";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
@@ -82,8 +79,8 @@ pub struct Rebuilds {
     outline: Outline,
     /// The statements that restore a table whose rows a drop has kept.
     restores: BTreeSet<usize>,
-    /// The PRAGMAs that restore the settings after the running statement.
-    undo: Vec<String>,
+    /// The PRAGMA that switches foreign keys back on after the running statement.
+    undo: Option<String>,
     /// If that copies rows into a child table: their number before it.
     rows_before: Option<i64>,
 }
@@ -94,7 +91,7 @@ impl Rebuilds {
         Self {
             outline: Outline::new(statements),
             restores: BTreeSet::new(),
-            undo: Vec::new(),
+            undo: None,
             rows_before: None,
         }
     }
@@ -117,30 +114,26 @@ impl Rebuilds {
         place: usize,
         context: StepContext,
     ) -> Result<(), T::Error> {
-        (self.undo, self.rows_before) = (Vec::new(), None);
-        if self.dropped_table(place).is_some() {
-            if context.expects_cascades {
-                self.find_restores(tx, place).await?;
+        (self.undo, self.rows_before) = (None, None);
+        if let Action::Drop { table, schema } = self.outline.action(place) {
+            let replacement = self.outline.replacement(place);
+            if is_in_main(tx, schema.as_deref(), table).await? {
+                let parent = replacement.unwrap_or(table);
+                for child in names(tx, DESCENDANTS, table).await? {
+                    if context.expects_cascades && count(tx, &in_main(&child)).await? > 0 {
+                        (self.restores).extend(self.outline.restore(place, parent, &child));
+                    }
+                }
+                if parent != table && !names(tx, CHILDREN, table).await?.is_empty() {
+                    redirect_children(tx, table, parent).await?;
+                }
             }
-            if context.keeps_children || self.outline.rebuild(place).is_some() {
-                self.undo.extend(switch(tx, FOREIGN_KEYS, false).await?);
+            if context.keeps_children || replacement.is_some() {
+                self.undo = switch(tx, FOREIGN_KEYS, false).await?;
             }
         } else if let Some(table) = self.restored_table(place) {
             if !set_rows_aside(tx, table).await? {
                 self.restores.remove(&place);
-            }
-        } else if self.outline.begins_rebuild(place) {
-            // Foreign keys, views and triggers then keep the old name, and so get the replacement.
-            self.undo.extend(switch(tx, LEGACY_RENAME, true).await?);
-            self.undo.extend(switch(tx, FOREIGN_KEYS, false).await?);
-        } else if let Some(table) = self.outline.replacement(place) {
-            // An ordinary rename fails while they lack their table. With foreign keys on, a legacy
-            // one differs only in leaving views and triggers alone.
-            let texts = names(tx, VIEWS_AND_TRIGGERS, table).await?;
-            let is_table = |word: &str| unquoted(word).eq_ignore_ascii_case(table);
-            if !texts.iter().any(|sql| tokens(sql).any(is_table)) {
-                self.undo.extend(switch(tx, LEGACY_RENAME, true).await?);
-                self.undo.extend(switch(tx, FOREIGN_KEYS, true).await?);
             }
         } else if let Some(table) = self.outline.first_copy_into(place)
             && context.expects_cascades
@@ -156,7 +149,7 @@ impl Rebuilds {
     /// # Errors
     /// The step has lost or duplicated child rows, and must be rolled back.
     pub async fn after<T: StepTransaction>(&self, tx: &T, place: usize) -> Result<(), T::Error> {
-        run_all(tx, &self.undo).await?;
+        run_if_any(tx, self.undo.as_deref()).await?;
         if let Some(table) = self.restored_table(place)
             && !has_its_rows_back(tx, table).await?
         {
@@ -182,30 +175,45 @@ impl Rebuilds {
             _ => None,
         }
     }
+}
 
-    async fn find_restores<T: StepTransaction>(
-        &mut self,
-        tx: &T,
-        place: usize,
-    ) -> Result<(), T::Error> {
-        let Action::Drop { table, schema } = self.outline.action(place) else {
-            return Ok(());
-        };
-        let is_main = match schema {
-            Some(schema) => schema == "main",
-            None => names(tx, COLUMNS_IN_TEMP, table).await?.is_empty(),
-        };
-        if !is_main || names(tx, COLUMNS_IN_MAIN, table).await?.is_empty() {
-            return Ok(());
-        }
-        let table = self.outline.rebuild(place).map_or(&**table, |it| it.name);
-        for child in names(tx, DESCENDANTS, table).await? {
-            if count(tx, &in_main(&child)).await? > 0 {
-                (self.restores).extend(self.outline.restore(place, table, &child));
-            }
-        }
-        Ok(())
+/// Whether a name refers to an existing table of the main database.
+async fn is_in_main<T: StepTransaction>(
+    tx: &T,
+    schema: Option<&str>,
+    table: &str,
+) -> Result<bool, T::Error> {
+    let is_main = match schema {
+        Some(schema) => schema == "main",
+        None => names(tx, COLUMNS_IN_TEMP, table).await?.is_empty(),
+    };
+    Ok(is_main && !names(tx, COLUMNS_IN_MAIN, table).await?.is_empty())
+}
+
+/// Points the foreign keys that have followed a table to the name `old` back to its `former` name.
+///
+/// In legacy mode, a rename changes references only in foreign keys, and only if they are on.
+async fn redirect_children<T: StepTransaction>(
+    tx: &T,
+    old: &str,
+    former: &str,
+) -> Result<(), T::Error> {
+    // The stored name, because the outline has it in lower case.
+    let replacement = names(tx, STORED_NAME, former).await?.pop();
+    let aside = format!("ringlite_new_{former}");
+    let mut renames = vec![(old, former, true), (former, old, false)];
+    if let Some(name) = &replacement {
+        renames.insert(0, (name, &aside, false));
+        renames.push((&aside, name, false));
     }
+    let undo_legacy = switch(tx, "legacy_alter_table", true).await?;
+    for (from, to, redirects) in renames {
+        let undo = switch(tx, FOREIGN_KEYS, redirects).await?;
+        let rename = format!("ALTER TABLE {} RENAME TO {}", in_main(from), quoted(to));
+        tx.values(&rename, Vec::new()).await?;
+        run_if_any(tx, undo.as_deref()).await?;
+    }
+    run_if_any(tx, undo_legacy.as_deref()).await
 }
 
 /// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach. Returns false if
@@ -224,13 +232,14 @@ async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<bool,
         .await?
         .is_empty()
     {
-        return Err(unclear_restore::<T>(table, "that would fire its triggers"));
+        return Err(unclear_restore::<T>(table, "that might fire its triggers"));
     }
     let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));
     tx.values(&copy, Vec::new()).await?;
-    let mut statements = vec![format!("DELETE FROM {rows}")];
-    statements.extend(switch(tx, FOREIGN_KEYS, false).await?);
-    run_all(tx, &statements).await.map(|()| true)
+    let undo = switch(tx, FOREIGN_KEYS, false).await?;
+    tx.values(&format!("DELETE FROM {rows}"), Vec::new())
+        .await?;
+    run_if_any(tx, undo.as_deref()).await.map(|()| true)
 }
 
 /// Compares the table with [`FORMER`], and drops that. Only children could notice new rowids.
@@ -266,12 +275,13 @@ async fn switch<T: StepTransaction>(
     if tx.values(&pragma, Vec::new()).await? == [Value::Integer(is_on.into())] {
         return Ok(None);
     }
-    run_all(tx, &[format!("{pragma} = {is_on}")]).await?;
+    tx.values(&format!("{pragma} = {is_on}"), Vec::new())
+        .await?;
     Ok(Some(format!("{pragma} = {}", !is_on)))
 }
 
-async fn run_all<T: StepTransaction>(tx: &T, statements: &[String]) -> Result<(), T::Error> {
-    for sql in statements {
+async fn run_if_any<T: StepTransaction>(tx: &T, sql: Option<&str>) -> Result<(), T::Error> {
+    if let Some(sql) = sql {
         tx.values(sql, Vec::new()).await?;
     }
     Ok(())

@@ -33,15 +33,6 @@ struct Statement {
     sources: BTreeSet<String>,
 }
 
-/// The replacement of a dropped table with another one that has rows.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Rebuild<'a> {
-    /// The name that the replacement takes.
-    pub(super) name: &'a str,
-    /// The rename that has moved the old table out of the way, if it was not dropped first.
-    rename: Option<usize>,
-}
-
 /// The statements of a step. Each is identified by its *place*, which counts from 0.
 pub(super) struct Outline(Vec<Statement>);
 
@@ -58,8 +49,9 @@ impl Outline {
         &self.0[place].action
     }
 
-    /// The rebuild to which the `DROP TABLE` at this place belongs.
-    pub(super) fn rebuild(&self, place: usize) -> Option<Rebuild<'_>> {
+    /// The name of the table with rows that replaces the one which is dropped at this place. It is
+    /// a former name of that table if the step has renamed it first.
+    pub(super) fn replacement(&self, place: usize) -> Option<&str> {
         let Action::Drop { table, .. } = self.action(place) else {
             return None;
         };
@@ -77,28 +69,10 @@ impl Outline {
             // The temporary name of an earlier rebuild may be used again for another table.
             let is_original = !self.0[..at].iter().any(|it| it.creates(name));
             if is_kept(name, at) || is_original && is_filled(name, at) {
-                let rename = Some(at);
-                return Some(Rebuild { name, rename });
+                return Some(name);
             }
         }
-        let (name, rename) = (table, None);
-        is_filled(table, place).then_some(Rebuild { name, rename })
-    }
-
-    /// Whether the statement renames a table to make room for its replacement.
-    pub(super) fn begins_rebuild(&self, place: usize) -> bool {
-        let mut rebuilds = (place..self.0.len()).filter_map(|drop| self.rebuild(drop));
-        matches!(self.action(place), Action::Rename { .. })
-            && rebuilds.any(|rebuild| rebuild.rename == Some(place))
-    }
-
-    /// The name of a table that this statement renames into the room that was made so.
-    pub(super) fn replacement(&self, place: usize) -> Option<&str> {
-        let Action::Rename { from, to } = self.action(place) else {
-            return None;
-        };
-        let freed = self.0[..place].iter().rposition(|it| it.frees(to))?;
-        self.begins_rebuild(freed).then_some(from)
+        is_filled(table, place).then_some(table)
     }
 
     /// The first statement that restores `child` from a copy that was made before the drop of
@@ -269,7 +243,7 @@ mod tests {
             ("INSERT INTO other SELECT * FROM \"My T\"", false),
         ] {
             let (outline, place) = outline(&format!("drop table if exists main.\"My T\"; {sql}"));
-            assert_eq!(outline.rebuild(place).is_some(), expected, "{sql}");
+            assert_eq!(outline.replacement(place).is_some(), expected, "{sql}");
         }
     }
 
@@ -287,7 +261,7 @@ mod tests {
         ] {
             let sql = format!("{before} ALTER TABLE a RENAME TO b; DROP TABLE b; {after}");
             let (outline, place) = outline(&sql);
-            assert_eq!(outline.rebuild(place).map(|it| it.name), expected, "{sql}");
+            assert_eq!(outline.replacement(place), expected, "{sql}");
         }
     }
 

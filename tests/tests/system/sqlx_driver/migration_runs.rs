@@ -310,11 +310,11 @@ fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on()
 }
 
 #[test]
-fn children_refer_to_the_new_table_at_once_if_the_old_one_is_renamed_first() {
+fn children_follow_a_renamed_table_until_its_drop_and_then_refer_to_the_new_one() {
     let create = |name| {
         format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES (1);")
     };
-    let rename = "CREATE VIEW v AS SELECT * FROM parent; ALTER TABLE parent RENAME TO old;";
+    let rename = "ALTER TABLE parent RENAME TO old;";
     let swap = format!(
         "{} {rename} ALTER TABLE new RENAME TO parent;",
         create("new")
@@ -326,12 +326,15 @@ fn children_refer_to_the_new_table_at_once_if_the_old_one_is_renamed_first() {
                 "ALTER TABLE parent RENAME TO later; UPDATE child SET id = 1",
                 1,
             ),
-            ("DELETE FROM parent WHERE id IN v", 0),
+            ("DELETE FROM parent", 0),
         ] {
             let step = format!("{rebuild} DROP TABLE old; {then}");
             assert_eq!(children_after(&step), Ok((children, children)), "{step}");
         }
     }
+    let replace = "REPLACE INTO parent VALUES (1); DROP TABLE old";
+    let step = format!("{rename} {} {replace}", create("parent"));
+    assert_eq!(children_after(&step), Ok((1, 1)));
 }
 
 #[test]

@@ -261,7 +261,7 @@ fn unclear_restore<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
     T::rejection(format!(
         "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
          a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
-         replace some, delete those between the copy and the DROP"
+         replace them, delete all that have a parent between the copy and the DROP"
     ))
 }
 

@@ -81,6 +81,14 @@ impl Outline {
         let mut copies = BTreeSet::new();
         // The tables that would have the child rows which survive the drop.
         let mut survivors = BTreeSet::from([child]);
+        let mut child_names = BTreeSet::from([child]);
+        for earlier in self.0[..place].iter().rev() {
+            if let Action::Rename { from, to } = &earlier.action
+                && child_names.contains(to.as_str())
+            {
+                child_names.insert(from);
+            }
+        }
         for (at, statement) in self.0.iter().enumerate() {
             let reads = |names: &BTreeSet<&str>| {
                 (statement.sources.iter()).any(|source| names.contains(source.as_str()))
@@ -93,7 +101,7 @@ impl Outline {
                     return Some(at);
                 }
                 Action::Insert(table) | Action::Create { table, .. } => {
-                    if reads_copy || reads_survivor && at < place {
+                    if reads_copy || at < place && reads(&child_names) {
                         copies.insert(table);
                     } else if reads_survivor {
                         survivors.insert(table);
@@ -308,6 +316,11 @@ mod tests {
             (
                 save,
                 "ALTER TABLE c RENAME TO d; INSERT INTO d SELECT * FROM b",
+                true,
+            ),
+            (
+                "CREATE TABLE b AS SELECT * FROM d; ALTER TABLE d RENAME TO c;",
+                restore,
                 true,
             ),
             (save, seed, false),

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ringlite_runtime::machine::disk;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::machine;
@@ -146,7 +147,7 @@ impl SmallDisk {
         let mut step_max = u64::MAX;
         while step_max >= 4096 {
             let space = statvfs(&self.0).unwrap();
-            let excess = (space.f_bavail * space.f_frsize).saturating_sub(free_bytes);
+            let excess = disk::free_bytes(&space, space.f_bavail).saturating_sub(free_bytes);
             if excess == 0 {
                 break;
             }

@@ -124,7 +124,8 @@ impl UnnamedFile {
         if end > self.granted_bytes.load(Ordering::Relaxed) {
             if let Owner::Statement { modest_bytes } = self.owner {
                 let disk = rustix::fs::fstatvfs(&self.file)?;
-                let free_bytes = disk.f_bavail * disk.f_frsize;
+                // A full XFS can briefly report a negative number.
+                let free_bytes = disk.f_bavail.cast_signed().max(0).cast_unsigned() * disk.f_frsize;
                 let counts = if end <= modest_bytes { 4 } else { 1 };
                 if !has_free_space(counts * free_bytes, disk.f_blocks * disk.f_frsize) {
                     return Err(io::ErrorKind::StorageFull.into());

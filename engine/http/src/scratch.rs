@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::machine::disk::free_bytes;
 use rusqlite::{Connection, OpenFlags, ffi};
 use tempfile::NamedTempFile;
 
@@ -58,7 +59,7 @@ impl ScratchFile {
         let disk = rustix::fs::fstatvfs(self.named()).map_err(|error| file_error(&error.into()))?;
         let reserve = RESERVE_BYTES_MAX.min(disk.f_blocks * disk.f_frsize / 10);
         // Some file systems do not report their size.
-        let fits = disk.f_blocks == 0 || disk.f_bavail * disk.f_frsize >= reserve + bytes;
+        let fits = disk.f_blocks == 0 || free_bytes(&disk, disk.f_bavail) >= reserve + bytes;
         match fits || self.bytes + bytes <= SMALL_BYTES {
             true => Ok(()),
             false => Err(file_error(&io::ErrorKind::StorageFull.into())),

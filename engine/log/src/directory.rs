@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
+use ringlite_runtime::machine::disk::free_bytes;
 use ringlite_vfs::is_disk_full;
 
 use super::branch::Branch;
@@ -363,7 +364,7 @@ pub fn disk_use(root: &Path) -> DiskUse {
     let space = rustix::fs::statvfs(root).ok();
     DiskUse {
         log_bytes: sizes.sum(),
-        free_bytes: space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize)),
+        free_bytes: space.map_or(0, |space| free_bytes(&space, space.f_bavail)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::machine::disk::free_bytes;
 use crate::whole_file::WholeFile;
 
 /// SQLite's files that may hold the latest commits of a database. They move first, so that an
@@ -70,7 +71,7 @@ impl SetAside {
         let mut source = File::open(self.databases.join(name))?;
         self.create_directory()?;
         let space = rustix::fs::statvfs(&self.directory)?;
-        if source.metadata()?.len() > space.f_bavail.saturating_mul(space.f_frsize) {
+        if source.metadata()?.len() > free_bytes(&space, space.f_bavail) {
             return Err(ErrorKind::StorageFull.into());
         }
         let copy = WholeFile::create(&path)?;

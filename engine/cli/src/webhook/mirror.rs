@@ -13,6 +13,7 @@ use std::rc::Rc;
 
 use ringlite_changes::{Change, ChangeCursor, ChangedTable};
 use ringlite_replica::rows::Value;
+use ringlite_runtime::machine::disk::free_bytes;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_syntax::table_change::TableChange;
 use rusqlite::types::Type;
@@ -219,7 +220,7 @@ impl Mirror {
             return Ok(());
         }
         let disk = rustix::fs::statvfs(&self.directory)?;
-        match disk.f_bavail * disk.f_frsize > 2 * self.written_bytes {
+        match free_bytes(&disk, disk.f_bavail) > 2 * self.written_bytes {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::StorageFull,

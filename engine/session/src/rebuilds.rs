@@ -124,8 +124,17 @@ impl Rebuilds {
                         (self.restores).extend(self.outline.restore(place, parent, &child));
                     }
                 }
-                if parent != table && !names(tx, CHILDREN, table).await?.is_empty() {
+                let has_children = !names(tx, CHILDREN, table).await?.is_empty();
+                if has_children && parent != table {
                     redirect_children(tx, table, parent).await?;
+                } else if has_children
+                    && replacement.is_none()
+                    && self.outline.is_taken_later(place, table)
+                {
+                    return Err(T::rejection(format!(
+                        "it would give the child tables of {table} to the table that it later \
+                         renames to that name. Use another temporary name"
+                    )));
                 }
             }
             if context.keeps_children || replacement.is_some() {

@@ -72,7 +72,16 @@ impl Outline {
                 return Some(name);
             }
         }
-        is_filled(table, place).then_some(table)
+        let is_dropped =
+            |it: &Statement| it.frees(table) && matches!(it.action, Action::Drop { .. });
+        let last = (self.0[place..].iter()).rfind(|it| it.fills(table) || is_dropped(it));
+        last.is_some_and(|it| it.fills(table)).then_some(table)
+    }
+
+    /// Whether a statement after this place renames a table to `name`.
+    pub(super) fn is_taken_later(&self, place: usize, name: &str) -> bool {
+        let takes = |it: &Statement| matches!(&it.action, Action::Rename { to, .. } if to == name);
+        self.0[place..].iter().any(takes)
     }
 
     /// The first statement that restores `child` from a copy that was made before the drop of
@@ -121,7 +130,9 @@ impl Outline {
                 _ => {}
             }
             // The new parent may have a column that is computed from its children.
-            copies.retain(|name| ![parent, child].contains(name));
+            // A temporary copy may have the child's own name.
+            let is_copy_of_child = !statement.fills(child) || statement.creates(child);
+            copies.retain(|name| *name != parent && (*name != child || is_copy_of_child));
         }
         None
     }
@@ -246,6 +257,7 @@ mod tests {
             ("/* back */ REPLACE INTO `my t` VALUES (1)", true),
             ("CREATE TABLE IF NOT EXISTS \"My T\" AS SELECT 1", true),
             ("CREATE TABLE \"My T\" (a AS (1))", false),
+            ("CREATE TABLE [my t] AS SELECT 1; DROP TABLE [my t]", false),
             ("ALTER TABLE other RENAME a TO \"My T\"", false),
             ("ALTER TABLE \"My T\" RENAME TO other", false),
             ("INSERT INTO other SELECT * FROM \"My T\"", false),
@@ -321,6 +333,11 @@ mod tests {
             (
                 "CREATE TABLE b AS SELECT * FROM d; ALTER TABLE d RENAME TO c;",
                 restore,
+                true,
+            ),
+            (
+                "CREATE TEMP TABLE c AS SELECT * FROM c;",
+                "INSERT INTO main.c SELECT * FROM c",
                 true,
             ),
             (save, seed, false),

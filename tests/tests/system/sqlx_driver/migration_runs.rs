@@ -332,6 +332,13 @@ fn children_follow_a_renamed_table_until_its_drop_and_then_refer_to_the_new_one(
             assert_eq!(children_after(&step), Ok((children, children)), "{step}");
         }
     }
+    let reuse = format!(
+        "{rename} DROP TABLE old; {} ALTER TABLE u RENAME TO old; {} DROP TABLE old",
+        create("u"),
+        create("u")
+    );
+    let error = children_after(&reuse).unwrap_err();
+    assert!(error.starts_with("would give the child tables"), "{error}");
     let replace = "REPLACE INTO parent VALUES (1); DROP TABLE old";
     let step = format!("{rename} {} {replace}", create("parent"));
     assert_eq!(children_after(&step), Ok((1, 1)));

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
+use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use self::outline::{Action, Outline};
 
@@ -39,11 +40,9 @@ const CHILDREN: &str = r#"
     SELECT child.name
     FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
     WHERE child.type = 'table' AND lower("table") = ?"#;
-/// It includes those that only have such a statement in their body.
-const INSERT_AND_DELETE_TRIGGERS: &str = "
-    SELECT name FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
-    WHERE type = 'trigger' AND lower(tbl_name) = ?
-        AND (instr(lower(sql), 'insert') OR instr(lower(sql), 'delete'))";
+const TRIGGER_TEXTS: &str = "
+    SELECT sql FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
+    WHERE type = 'trigger' AND lower(tbl_name) = ?";
 const STORED_NAME: &str =
     "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND lower(name) = ?";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
@@ -237,10 +236,9 @@ async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<bool,
     if count(tx, &rows).await? == 0 {
         return Ok(false);
     }
-    if !names(tx, INSERT_AND_DELETE_TRIGGERS, table)
-        .await?
-        .is_empty()
-    {
+    let triggers = names(tx, TRIGGER_TEXTS, table).await?;
+    let may_fire = |sql: &String| tokens(sql).any(|word| is_one_of(word, &["INSERT", "DELETE"]));
+    if triggers.iter().any(may_fire) {
         return Err(unclear_restore::<T>(table, "that might fire its triggers"));
     }
     let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));

@@ -387,6 +387,9 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
         let error = children_after(&format!("{save} {REBUILD} {unclear}")).unwrap_err();
         assert!(error.starts_with("seems to restore the rows"), "{error}");
     }
+    let on_update = "CREATE TRIGGER deleted_at AFTER UPDATE ON child BEGIN SELECT 'insert'; END;";
+    let step = format!("{on_update} {save} {REBUILD} {restore}");
+    assert_eq!(children_after(&step), Ok((1, 1)));
     let advised = format!(
         "INSERT INTO child VALUES (NULL); {save} DELETE FROM child WHERE id; {REBUILD} {trigger}
          {restore} WHERE id"

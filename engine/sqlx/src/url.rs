@@ -23,7 +23,7 @@ pub(crate) enum Parsed {
 pub(crate) enum Temporary {
     /// The connections of one set of options, which keeps it.
     Private,
-    /// Also the clones of those options, and whoever is told this name.
+    /// Also the clones of those options, and any options with this generated name.
     Generated(String),
     /// All connections with this name. As in SQLite, it is deleted with the last one.
     Named(String),

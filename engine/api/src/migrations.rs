@@ -116,20 +116,27 @@ async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
     };
     let mut rebuilds = Rebuilds::new(statement_texts(sql));
     for (place, statement) in statement_texts(sql).enumerate() {
-        rebuilds.before(&Step(tx), place, context).await?;
-        tx.execute_batch(statement)?;
-        rebuilds.after(&Step(tx), place).await?;
+        rebuilds
+            .run(&Step { tx, statement }, place, context)
+            .await?;
     }
     Ok(())
 }
 
-struct Step<'a>(&'a Tx<'a>);
+struct Step<'a> {
+    tx: &'a Tx<'a>,
+    statement: &'a str,
+}
 
 impl StepTransaction for Step<'_> {
     type Error = Error;
 
+    async fn run_statement(&self) -> Result<()> {
+        self.tx.execute_batch(self.statement)
+    }
+
     async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>> {
-        let rows = (self.0).query_map(sql, parameters, |row| Ok(row.values().to_vec()))?;
+        let rows = (self.tx).query_map(sql, parameters, |row| Ok(row.values().to_vec()))?;
         Ok(rows.concat())
     }
 

@@ -2,58 +2,52 @@
 //!
 //! With foreign keys on, SQLite's `DROP TABLE` deletes the child rows. Most rebuilds assume that
 //! they are off, so the drop runs with them off. Other steps expect the deletion, and restore the
-//! rows from a copy. Their old rows have to go, or each would exist twice.
-//!
-//! The text of a step cannot prove which kind it is. So old rows are deleted only together with
-//! the statement that restores them, and only if that changes nothing else: no trigger fires, and
-//! each row comes back as it was. Otherwise the step fails, and its author has to decide.
+//! rows from a copy: see [`restore`].
 
 mod outline;
+mod restore;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
-use ringlite_syntax::tokens::{is_one_of, tokens};
 
-use self::outline::{Action, Outline};
+use self::outline::{Action, Link, Outline};
+use self::restore::Restore;
 
 const FOREIGN_KEYS: &str = "foreign_keys";
-/// The rows of a table from before the statement that restores it.
-const FORMER: &str = "temp.ringlite_former_rows";
-/// The tables that a deletion from the table `?1` reaches by cascade.
+/// The tables that refer to the table `?1`, directly or through others.
 const DESCENDANTS: &str = r#"
     WITH RECURSIVE reached (name) AS (
         VALUES (?1)
         UNION SELECT lower(child.name)
         FROM reached, main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
-        WHERE child.type = 'table' AND on_delete = 'CASCADE' AND lower("table") = reached.name
+        WHERE child.type = 'table' AND lower("table") = reached.name
+            AND (?2 OR on_delete = 'CASCADE')
     )
     SELECT name FROM reached WHERE name <> ?1"#;
-const CASCADING_COLUMNS: &str =
-    "SELECT \"from\" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'";
-const COLUMNS_WITHOUT_ROWID: &str = "SELECT name FROM pragma_table_info(?1, 'main') \
-    WHERE NOT pk OR (SELECT max(pk) FROM pragma_table_info(?1, 'main')) > 1 \
-    OR upper(type) <> 'INTEGER' \
-    OR name IN (SELECT \"from\" FROM pragma_foreign_key_list(?1, 'main'))";
+/// Pairs of a parent and a column.
+const CASCADING_KEYS: &str = r#"
+    SELECT lower("table"), "from" FROM pragma_foreign_key_list(?, 'main')
+    WHERE on_delete = 'CASCADE'"#;
 const CHILDREN: &str = r#"
-    SELECT child.name
+    SELECT lower(child.name)
     FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
     WHERE child.type = 'table' AND lower("table") = ?"#;
-const TRIGGER_TEXTS: &str = "
-    SELECT sql FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
-    WHERE type = 'trigger' AND lower(tbl_name) = ?";
 const STORED_NAME: &str =
     "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND lower(name) = ?";
 const COLUMNS_IN_MAIN: &str = "SELECT name FROM pragma_table_info(?, 'main')";
 const COLUMNS_IN_TEMP: &str = "SELECT name FROM pragma_table_info(?, 'temp')";
 
-/// The open transaction of a migration step.
+/// The open transaction of a migration step, at one of its statements.
 pub trait StepTransaction {
     /// The error of its front end.
     type Error;
 
-    /// Runs one statement, and returns the values of all its rows.
+    /// Runs the step's statement. It may be called again after a rollback to a savepoint.
+    fn run_statement(&self) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// Runs another statement, and returns the values of all its rows.
     fn values(
         &self,
         sql: &str,
@@ -73,15 +67,11 @@ pub struct StepContext {
     pub keeps_children: bool,
 }
 
-/// Surrounds each statement of a step with [`Rebuilds::before`] and [`Rebuilds::after`].
+/// Runs the statements of a step.
 pub struct Rebuilds {
     outline: Outline,
-    /// The statements that restore a table whose rows a drop has kept.
-    restores: BTreeSet<usize>,
-    /// The PRAGMA that switches foreign keys back on after the running statement.
-    undo: Option<String>,
-    /// If that copies rows into a child table: their number before it.
-    rows_before: Option<i64>,
+    /// The inserts that may restore rows which a drop has kept, by their places.
+    restores: BTreeMap<usize, Restore>,
 }
 
 impl Rebuilds {
@@ -89,9 +79,7 @@ impl Rebuilds {
     pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
         Self {
             outline: Outline::new(statements),
-            restores: BTreeSet::new(),
-            undo: None,
-            rows_before: None,
+            restores: BTreeMap::new(),
         }
     }
 
@@ -103,86 +91,126 @@ impl Rebuilds {
         }
     }
 
-    /// Prepares for the statement at this place.
+    /// Runs the statement at this place.
     ///
     /// # Errors
-    /// Those of the transaction.
-    pub async fn before<T: StepTransaction>(
+    /// Those of the transaction, or a rejection of the step. Either way it must be rolled back.
+    pub async fn run<T: StepTransaction>(
         &mut self,
         tx: &T,
         place: usize,
         context: StepContext,
     ) -> Result<(), T::Error> {
-        (self.undo, self.rows_before) = (None, None);
-        if let Action::Drop { table, schema } = self.outline.action(place) {
-            let replacement = self.outline.replacement(place);
-            if is_in_main(tx, schema.as_deref(), table).await? {
-                let parent = replacement.unwrap_or(table);
-                for child in names(tx, DESCENDANTS, table).await? {
-                    if context.expects_cascades && count(tx, &in_main(&child)).await? > 0 {
-                        (self.restores).extend(self.outline.restore(place, parent, &child));
-                    }
+        match self.outline.action(place).clone() {
+            Action::Drop { table, schema } => {
+                let mut keeps_children = context.keeps_children;
+                if is_in_main(tx, schema.as_deref(), &table).await? {
+                    let is_restored =
+                        context.expects_cascades && self.expect_restores(tx, place, &table).await?;
+                    keeps_children |= self.prepare_drop(tx, place, &table, is_restored).await?;
                 }
-                let has_children = !names(tx, CHILDREN, table).await?.is_empty();
-                if has_children && parent != table {
+                let undo = match keeps_children {
+                    true => switch(tx, FOREIGN_KEYS, false).await?,
+                    false => None,
+                };
+                tx.run_statement().await?;
+                run_if_any(tx, undo.as_deref()).await
+            }
+            Action::Insert(table) if self.restores.contains_key(&place) => {
+                restore::run(tx, &table, place, &mut self.restores).await
+            }
+            _ => tx.run_statement().await,
+        }
+    }
+
+    /// Notes the inserts that may restore the children of a table. Returns true if some of those
+    /// have rows, and the step restores all such children from plain copies.
+    async fn expect_restores<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        place: usize,
+        table: &str,
+    ) -> Result<bool, T::Error> {
+        let parent = self.outline.replacement(place).unwrap_or(table);
+        let mut emptied = descendants(tx, table, false).await?;
+        emptied.push(table.to_owned());
+        let (mut has_any, mut has_all) = (false, true);
+        for child in descendants(tx, table, true).await? {
+            let inserts = self.outline.restores(place, parent, &child, Link::Mention);
+            if inserts.is_empty() {
+                has_all &=
+                    count(tx, &format!("(SELECT 1 FROM {} LIMIT 1)", in_main(&child))).await? == 0;
+                continue;
+            }
+            let rows = count(tx, &in_main(&child)).await?;
+            let rows_due = count_cascading(tx, &child, &emptied).await?;
+            let copies = self.outline.restores(place, parent, &child, Link::Copy);
+            let is_restored = rows_due > 0 && !copies.is_empty();
+            (has_any, has_all) = (
+                has_any || is_restored,
+                has_all && (is_restored || rows == 0),
+            );
+            for at in inserts.into_iter().filter(|_| rows_due > 0) {
+                let restore = Restore::new(&child, rows, rows_due, copies.contains(&at));
+                self.restores.insert(at, restore);
+            }
+        }
+        Ok(has_any && has_all)
+    }
+
+    /// Returns whether the drop has to run with foreign keys off.
+    async fn prepare_drop<T: StepTransaction>(
+        &self,
+        tx: &T,
+        place: usize,
+        table: &str,
+        is_restored: bool,
+    ) -> Result<bool, T::Error> {
+        let children = names(tx, CHILDREN, table).await?;
+        match self.outline.replacement(place) {
+            Some(parent) if parent == table => Ok(!is_restored),
+            Some(parent) => {
+                if !children.is_empty() {
                     redirect_children(tx, table, parent).await?;
-                } else if has_children
-                    && replacement.is_none()
-                    && self.outline.is_taken_later(place, table)
-                {
-                    return Err(T::rejection(format!(
-                        "it would give the child tables of {table} to the table that it later \
-                         renames to that name. Use another temporary name"
-                    )));
                 }
+                Ok(true)
             }
-            if context.keeps_children || replacement.is_some() {
-                self.undo = switch(tx, FOREIGN_KEYS, false).await?;
+            None if self.outline.is_taken_later(place, table)
+                && (children.iter()).any(|it| !self.outline.is_dropped_later(place, it)) =>
+            {
+                Err(T::rejection(format!(
+                    "it would give the child tables of {table} to the table that it later renames \
+                     to that name. Use another temporary name"
+                )))
             }
-        } else if let Some(table) = self.restored_table(place) {
-            if !set_rows_aside(tx, table).await? {
-                self.restores.remove(&place);
-            }
-        } else if let Some(table) = self.outline.first_copy_into(place)
-            && context.expects_cascades
-            && !names(tx, CASCADING_COLUMNS, table).await?.is_empty()
-        {
-            self.rows_before = Some(count(tx, &in_main(table)).await?).filter(|rows| *rows > 0);
+            None => Ok(false),
         }
-        Ok(())
     }
+}
 
-    /// Follows the statement at this place, if it has succeeded.
-    ///
-    /// # Errors
-    /// The step has lost or duplicated child rows, and must be rolled back.
-    pub async fn after<T: StepTransaction>(&self, tx: &T, place: usize) -> Result<(), T::Error> {
-        run_if_any(tx, self.undo.as_deref()).await?;
-        if let Some(table) = self.restored_table(place)
-            && !has_its_rows_back(tx, table).await?
-        {
-            return Err(unclear_restore::<T>(
-                table,
-                "some would be missing or changed",
-            ));
-        }
-        if let Some((table, rows)) = self.outline.first_copy_into(place).zip(self.rows_before)
-            && has_each_row_twice(tx, table, rows).await?
-        {
-            return Err(T::rejection(format!(
-                "it would duplicate every row of {table}. If it restores them after a rebuild, \
-                 delete those rows first: Ringlite keeps the child rows of a rebuilt table"
-            )));
-        }
-        Ok(())
-    }
+/// The tables that a deletion reaches by cascade, or by `any_action`.
+async fn descendants<T: StepTransaction>(
+    tx: &T,
+    table: &str,
+    any_action: bool,
+) -> Result<Vec<String>, T::Error> {
+    let parameters = vec![table.to_owned().into(), any_action.into()];
+    Ok(texts(tx.values(DESCENDANTS, parameters).await?))
+}
 
-    fn restored_table(&self, place: usize) -> Option<&str> {
-        match self.outline.action(place) {
-            Action::Insert(table) if self.restores.contains(&place) => Some(table),
-            _ => None,
+/// The number of rows that have a cascading key to one of the `parents`.
+async fn count_cascading<T: StepTransaction>(
+    tx: &T,
+    table: &str,
+    parents: &[String],
+) -> Result<i64, T::Error> {
+    let mut rows = format!("{} WHERE 0", in_main(table));
+    for key in names(tx, CASCADING_KEYS, table).await?.chunks_exact(2) {
+        if parents.contains(&key[0]) {
+            rows += &format!(" OR {} NOTNULL", quoted(&key[1]));
         }
     }
+    count(tx, &rows).await
 }
 
 /// Whether a name refers to an existing table of the main database.
@@ -224,54 +252,6 @@ async fn redirect_children<T: StepTransaction>(
     run_if_any(tx, undo_legacy.as_deref()).await
 }
 
-/// Copies a table to [`FORMER`], and deletes the rows that a cascade can reach. Returns false if
-/// there are none.
-async fn set_rows_aside<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
-    let keys = names(tx, CASCADING_COLUMNS, table).await?;
-    let keys = Vec::from_iter(keys.iter().map(|key| format!("{} NOTNULL", quoted(key))));
-    let rows = match keys.is_empty() {
-        true => in_main(table),
-        false => format!("{} WHERE {}", in_main(table), keys.join(" OR ")),
-    };
-    if count(tx, &rows).await? == 0 {
-        return Ok(false);
-    }
-    let triggers = names(tx, TRIGGER_TEXTS, table).await?;
-    let may_fire = |sql: &String| tokens(sql).any(|word| is_one_of(word, &["INSERT", "DELETE"]));
-    if triggers.iter().any(may_fire) {
-        return Err(unclear_restore::<T>(table, "that might fire its triggers"));
-    }
-    let copy = format!("CREATE TABLE {FORMER} AS SELECT * FROM {}", in_main(table));
-    tx.values(&copy, Vec::new()).await?;
-    let undo = switch(tx, FOREIGN_KEYS, false).await?;
-    tx.values(&format!("DELETE FROM {rows}"), Vec::new())
-        .await?;
-    run_if_any(tx, undo.as_deref()).await.map(|()| true)
-}
-
-/// Compares the table with [`FORMER`], and drops that. Only children could notice new rowids.
-async fn has_its_rows_back<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
-    let compared = match names(tx, CHILDREN, table).await?.is_empty() {
-        true => COLUMNS_WITHOUT_ROWID,
-        false => COLUMNS_IN_MAIN,
-    };
-    let columns = column_list(tx, compared, table).await?;
-    let [former, now] = [FORMER, &in_main(table)]
-        .map(|rows| format!("SELECT count(*), {columns} FROM {rows} GROUP BY {columns}"));
-    let lost = count(tx, &format!("({former} EXCEPT {now})")).await?;
-    tx.values(&format!("DROP TABLE {FORMER}"), Vec::new())
-        .await?;
-    Ok(lost == 0)
-}
-
-fn unclear_restore<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
-    T::rejection(format!(
-        "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
-         a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
-         replace them, delete all that have a parent between the copy and the DROP"
-    ))
-}
-
 /// Sets a PRAGMA. If that changes it, returns the statement that sets it back.
 async fn switch<T: StepTransaction>(
     tx: &T,
@@ -294,46 +274,21 @@ async fn run_if_any<T: StepTransaction>(tx: &T, sql: Option<&str>) -> Result<(),
     Ok(())
 }
 
-/// Rowids are not compared.
-async fn has_each_row_twice<T: StepTransaction>(
-    tx: &T,
-    table: &str,
-    rows_before: i64,
-) -> Result<bool, T::Error> {
-    if count(tx, &in_main(table)).await? != 2 * rows_before {
-        return Ok(false);
-    }
-    let columns = column_list(tx, COLUMNS_WITHOUT_ROWID, table).await?;
-    let table = in_main(table);
-    let unpaired = format!("(SELECT 1 FROM {table} GROUP BY {columns} HAVING count(*) % 2)");
-    Ok(count(tx, &unpaired).await? == 0)
-}
-
-/// The columns that a query about a table returns, as SQL.
-async fn column_list<T: StepTransaction>(
-    tx: &T,
-    sql: &str,
-    table: &str,
-) -> Result<String, T::Error> {
-    let columns = names(tx, sql, table).await?;
-    Ok(match columns.is_empty() {
-        true => "NULL".to_owned(),
-        false => Vec::from_iter(columns.iter().map(|name| quoted(name))).join(", "),
-    })
-}
-
 /// Runs a query about a table.
 async fn names<T: StepTransaction>(
     tx: &T,
     sql: &str,
     table: &str,
 ) -> Result<Vec<String>, T::Error> {
-    let values = tx.values(sql, vec![table.to_owned().into()]).await?;
-    let names = values.into_iter().filter_map(|value| match value {
-        Value::Text(name) => Some(name),
+    Ok(texts(tx.values(sql, vec![table.to_owned().into()]).await?))
+}
+
+fn texts(values: Vec<Value>) -> Vec<String> {
+    let texts = values.into_iter().filter_map(|value| match value {
+        Value::Text(text) => Some(text),
         _ => None,
     });
-    Ok(names.collect())
+    texts.collect()
 }
 
 async fn count<T: StepTransaction>(tx: &T, rows: &str) -> Result<i64, T::Error> {

@@ -4,6 +4,7 @@ mod differential;
 mod failover;
 mod migration_runs;
 mod options;
+mod rebuilds;
 mod transactions;
 mod types;
 

@@ -7,7 +7,20 @@ use std::collections::BTreeSet;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
-#[derive(Debug, PartialEq, Eq)]
+/// The keywords and the functions with which a query summarises rows, instead of copying them.
+const SUMMARY_KEYWORDS: [&str; 3] = ["DISTINCT", "GROUP", "EXCEPT"];
+const AGGREGATES: [&str; 7] = ["count", "max", "min", "sum", "avg", "total", "group_concat"];
+
+/// How closely the rows that a statement writes must follow from those of another table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Link {
+    /// It reads that table anywhere.
+    Mention,
+    /// It writes a row for each one that it takes from that table.
+    Copy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Create {
         table: String,
@@ -31,6 +44,8 @@ struct Statement {
     action: Action,
     /// The names in its `FROM` clauses.
     sources: BTreeSet<String>,
+    /// The first of them outside parentheses, unless it summarises rows.
+    origin: Option<String>,
 }
 
 /// The statements of a step. Each is identified by its *place*, which counts from 0.
@@ -41,6 +56,7 @@ impl Outline {
         let outline = |sql| Statement {
             action: action_of(sql).unwrap_or(Action::Other),
             sources: sources_of(sql),
+            origin: origin_of(sql),
         };
         Self(statements.map(outline).collect())
     }
@@ -72,9 +88,7 @@ impl Outline {
                 return Some(name);
             }
         }
-        let is_dropped =
-            |it: &Statement| it.frees(table) && matches!(it.action, Action::Drop { .. });
-        let last = (self.0[place..].iter()).rfind(|it| it.fills(table) || is_dropped(it));
+        let last = (self.0[place..].iter()).rfind(|it| it.fills(table) || it.drops(table));
         last.is_some_and(|it| it.fills(table)).then_some(table)
     }
 
@@ -84,9 +98,21 @@ impl Outline {
         self.0[place..].iter().any(takes)
     }
 
-    /// The first statement that restores `child` from a copy that was made before the drop of
-    /// `parent` at `place`. `None` if there is none, or the step itself removes the rows first.
-    pub(super) fn restore(&self, place: usize, parent: &str, child: &str) -> Option<usize> {
+    /// Whether a statement after this place drops the table.
+    pub(super) fn is_dropped_later(&self, place: usize, name: &str) -> bool {
+        self.0[place..].iter().any(|it| it.drops(name))
+    }
+
+    /// The inserts into `child` from a table that was filled from it before the drop of `parent` at
+    /// `place`. There are none once the step itself has removed all its rows.
+    pub(super) fn restores(
+        &self,
+        place: usize,
+        parent: &str,
+        child: &str,
+        link: Link,
+    ) -> Vec<usize> {
+        let mut restores = Vec::new();
         let mut copies = BTreeSet::new();
         // The tables that would have the child rows which survive the drop.
         let mut survivors = BTreeSet::from([child]);
@@ -99,18 +125,20 @@ impl Outline {
             }
         }
         for (at, statement) in self.0.iter().enumerate() {
-            let reads = |names: &BTreeSet<&str>| {
-                (statement.sources.iter()).any(|source| names.contains(source.as_str()))
-            };
-            let (reads_copy, reads_survivor) = (reads(&copies), reads(&survivors));
+            let reads_copy = statement.reads(&copies, link);
+            let reads_survivor = statement.reads(&survivors, Link::Mention);
+            // One that also reads other tables may save values of the old parent instead.
+            let saves_child = at < place
+                && statement.reads(&child_names, link)
+                && (link == Link::Mention || statement.reads_one_table());
             match &statement.action {
                 Action::Insert(table)
                     if at > place && reads_copy && survivors.contains(&**table) =>
                 {
-                    return Some(at);
+                    restores.push(at);
                 }
                 Action::Insert(table) | Action::Create { table, .. } => {
-                    if reads_copy || at < place && reads(&child_names) {
+                    if reads_copy || saves_child {
                         copies.insert(table);
                     } else if reads_survivor {
                         survivors.insert(table);
@@ -134,17 +162,7 @@ impl Outline {
             let is_copy_of_child = !statement.fills(child) || statement.creates(child);
             copies.retain(|name| *name != parent && (*name != child || is_copy_of_child));
         }
-        None
-    }
-
-    /// The table of an insert that is the first into it, and takes its rows from other tables.
-    pub(super) fn first_copy_into(&self, place: usize) -> Option<&str> {
-        let Statement { action, sources } = &self.0[place];
-        let Action::Insert(table) = action else {
-            return None;
-        };
-        let copies = !sources.is_empty() && !sources.contains(table);
-        (copies && self.0[..place].iter().all(|it| it.action != *action)).then_some(table)
+        restores
     }
 }
 
@@ -160,6 +178,23 @@ impl Statement {
 
     fn creates(&self, name: &str) -> bool {
         matches!(&self.action, Action::Create { table, .. } if table == name)
+    }
+
+    fn reads(&self, names: &BTreeSet<&str>, link: Link) -> bool {
+        let is_named = |source: &String| names.contains(source.as_str());
+        match link {
+            Link::Mention => self.sources.iter().any(is_named),
+            Link::Copy => self.origin.iter().any(is_named),
+        }
+    }
+
+    fn reads_one_table(&self) -> bool {
+        let is_table = |name: &&String| !matches!(name.as_str(), "main" | "temp");
+        self.sources.iter().filter(is_table).count() == 1
+    }
+
+    fn drops(&self, name: &str) -> bool {
+        matches!(&self.action, Action::Drop { table, .. } if table == name)
     }
 
     fn frees(&self, name: &str) -> bool {
@@ -222,6 +257,19 @@ fn sources_of(sql: &str) -> BTreeSet<String> {
         }
     }
     sources
+}
+
+fn origin_of(sql: &str) -> Option<String> {
+    let mut depth = 0;
+    let outermost = tokens(sql).filter(|word| {
+        depth += i32::from(*word == "(") - i32::from(*word == ")");
+        depth == 0
+    });
+    let summarises = |(word, next): (&str, &str)| {
+        is_one_of(word, &SUMMARY_KEYWORDS) || next == "(" && is_one_of(word, &AGGREGATES)
+    };
+    let (_, origin) = name_after(outermost, "FROM")?;
+    (!tokens(sql).zip(tokens(sql).skip(1)).any(summarises)).then_some(origin)
 }
 
 fn name_of(token: &str) -> String {
@@ -348,8 +396,40 @@ mod tests {
             ("INSERT INTO b SELECT a, c, d.c FROM d;", restore, false),
         ] {
             let (outline, place) = outline(&format!("{before} DROP TABLE p; {after}"));
-            let found = outline.restore(place, "p", "c");
-            assert_eq!(found.is_some(), expected, "{before} {after}");
+            let found = outline.restores(place, "p", "c", Link::Mention);
+            assert_eq!(!found.is_empty(), expected, "{before} {after}");
+        }
+    }
+
+    #[test]
+    fn a_plain_copy_has_a_row_for_each_one_that_it_takes_from_the_child() {
+        for (saved, restored, expected) in [
+            ("* FROM c", "* FROM b", true),
+            (
+                "a, lower(total) FROM main.c WHERE a",
+                "* FROM temp.b JOIN p",
+                true,
+            ),
+            (
+                "* FROM c",
+                "id FROM p WHERE id NOT IN (SELECT a FROM b)",
+                false,
+            ),
+            ("* FROM c", "DISTINCT a FROM b", false),
+            ("coalesce(max(id), 0) FROM c", "* FROM b, p", false),
+            ("* FROM c JOIN p", "* FROM b", false),
+            (
+                "id FROM p WHERE id NOT IN (SELECT a FROM c)",
+                "* FROM b",
+                false,
+            ),
+        ] {
+            let sql = format!(
+                "CREATE TABLE b AS SELECT {saved}; DROP TABLE p; INSERT INTO c SELECT {restored}"
+            );
+            let (outline, place) = outline(&sql);
+            let found = outline.restores(place, "p", "c", Link::Copy);
+            assert_eq!(!found.is_empty(), expected, "{sql}");
         }
     }
 }

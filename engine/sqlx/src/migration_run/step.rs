@@ -264,28 +264,12 @@ impl<'a> Step<'a> {
             expects_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
             keeps_children,
         };
-        self.rebuilds.before(self.session, place, context).await?;
-        self.execute(&self.plan[place]).await?;
-        self.rebuilds.after(self.session, place).await
-    }
-
-    async fn execute(&self, statement: &plan::Step) -> Result<(), Error> {
-        self.waiting.check()?;
-        let source = Source::text(&*statement.sql, statement.bind(&mut Vec::new(), false)?);
-        let mut work = Work::Query {
-            source,
-            limit: DISCARDED_ROWS,
+        let current = CurrentStatement {
+            session: self.session,
+            waiting: self.waiting,
+            statement: &self.plan[place],
         };
-        while !self
-            .waiting
-            .interruptible(self.session.run(work))
-            .await?
-            .into_rows()
-            .complete
-        {
-            work = Work::Continue;
-        }
-        Ok(())
+        self.rebuilds.run(&current, place, context).await
     }
 
     /// Whether it is still to be done. A service of version 0.3.0 runs steps without the lock.
@@ -361,11 +345,33 @@ impl<'a> Step<'a> {
     }
 }
 
-impl StepTransaction for Session {
+struct CurrentStatement<'a> {
+    session: &'a Session,
+    waiting: &'a Waiting,
+    statement: &'a plan::Step,
+}
+
+impl StepTransaction for CurrentStatement<'_> {
     type Error = Error;
 
+    async fn run_statement(&self) -> Result<(), Error> {
+        self.waiting.check()?;
+        let parameters = self.statement.bind(&mut Vec::new(), false)?;
+        let mut work = Work::Query {
+            source: Source::text(&*self.statement.sql, parameters),
+            limit: DISCARDED_ROWS,
+        };
+        loop {
+            let reply = self.waiting.interruptible(self.session.run(work)).await?;
+            if reply.into_rows().complete {
+                return Ok(());
+            }
+            work = Work::Continue;
+        }
+    }
+
     async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>, Error> {
-        let reply = self.run(Work::query(sql, parameters)).await?;
+        let reply = self.session.run(Work::query(sql, parameters)).await?;
         Ok(reply.into_rows().rows.concat())
     }
 

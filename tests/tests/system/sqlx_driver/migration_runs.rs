@@ -11,16 +11,18 @@ use sqlx::{AssertSqlSafe, Executor as _, SqlSafeStr as _};
 
 use super::{PROGRAM, block_on, in_both_modes, single};
 
-const TABLES: &str = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
+pub(super) const TABLES: &str =
+    "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
     CREATE TABLE child (id REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1)";
-const REBUILD: &str = "CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new VALUES (1);
+pub(super) const REBUILD: &str =
+    "CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new VALUES (1);
     DROP TABLE parent; ALTER TABLE new RENAME TO parent;";
 const INSERT: &str = "INSERT INTO t DEFAULT VALUES;";
-const NO_TRANSACTION: &str = "-- no-transaction\n";
+pub(super) const NO_TRANSACTION: &str = "-- no-transaction\n";
 const LOCKS: &str = "sqlite_schema WHERE type = 'view'";
 const PARTS: i64 = 50;
 
-fn migrator(steps: &[&str]) -> Migrator {
+pub(super) fn migrator(steps: &[&str]) -> Migrator {
     let steps = (1..).zip(steps).map(|(version, sql)| {
         let (text, no_tx) = (
             AssertSqlSafe(*sql).into_sql_str(),
@@ -44,7 +46,7 @@ fn in_parts(way: usize) -> Migrator {
     migrator(&[&format!("{start}{}", part.repeat(PARTS as usize))])
 }
 
-async fn count(pool: &RinglitePool, rows: &str) -> i64 {
+pub(super) async fn count(pool: &RinglitePool, rows: &str) -> i64 {
     let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {rows}")));
     query.fetch_one(pool).await.unwrap()
 }
@@ -234,218 +236,6 @@ fn a_run_with_nothing_to_do_ends_the_pragmas_of_a_crashed_one() {
         assert_eq!(count(&pool, "child").await, 0);
     };
     block_on(zip(crash(true), crash(false)));
-}
-
-#[test]
-fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
-    let empty = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);";
-    let copy_back = format!(
-        "CREATE TABLE copy AS SELECT * FROM parent; {empty} INSERT INTO parent SELECT * FROM copy"
-    );
-    let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
-    block_on(async {
-        for (sql, children) in [(REBUILD, 1), (&copy_back, 1), (empty, 0)] {
-            for start in ["", NO_TRANSACTION] {
-                let options = RingliteConnectOptions::new().foreign_keys(true);
-                let pool = RinglitePool::connect_with(options).await.unwrap();
-                let migrator = migrator(&[TABLES, &off, &format!("{start}{sql}")]);
-                migrator.run_to(2, &pool).await.unwrap();
-                migrator.run(&pool).await.unwrap();
-                assert_eq!(count(&pool, "child").await, children, "{start}{sql}");
-            }
-        }
-    });
-}
-
-/// Runs the steps with sqlx, with and without a transaction and `foreign_keys(true)`, and with
-/// `Database::migrate`. All must agree on the error, or else on the rows of `child` and `other`.
-fn children_after(step: &str) -> Result<(i64, i64), String> {
-    let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
-        INSERT INTO other VALUES (1);";
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let node = ringlite::Node::builder(directory.path()).start().unwrap();
-    let reason = |error: String| error.split_once(" it ").expect(&error).1.to_owned();
-    let mut results = Vec::new();
-    for way in 0..4 {
-        let database = node.database(&format!("way{way}")).unwrap();
-        let options = RingliteConnectOptions::from(database.clone());
-        results.push(block_on(async {
-            let options = if way == 1 {
-                options.foreign_keys(true)
-            } else {
-                options
-            };
-            let pool = RinglitePool::connect_with(options).await.unwrap();
-            let step = format!("{}{step}", if way == 2 { NO_TRANSACTION } else { "" });
-            let steps = [TABLES, other, &step];
-            match way {
-                3 => (database.migrate_async(&steps).await)
-                    .map(drop)
-                    .map_err(|it| it.to_string()),
-                _ => (migrator(&steps).run(&pool).await).map_err(|it| it.to_string()),
-            }
-            .map_err(reason)?;
-            Ok((count(&pool, "child").await, count(&pool, "other").await))
-        }));
-    }
-    assert!(
-        results.iter().all(|it| *it == results[0]),
-        "{step}: {results:?}"
-    );
-    results.remove(0)
-}
-
-#[test]
-fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on() {
-    let create = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);";
-    for rebuild in [
-        REBUILD,
-        &format!("DROP TABLE parent; {create}"),
-        "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
-        &format!("ALTER TABLE parent RENAME TO old; {create} DROP TABLE old"),
-    ] {
-        let step = format!("PRAGMA foreign_keys = ON; {rebuild}");
-        assert_eq!(children_after(&step), Ok((1, 1)), "{step}");
-    }
-}
-
-#[test]
-fn children_follow_a_renamed_table_until_its_drop_and_then_refer_to_the_new_one() {
-    let create = |name| {
-        format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES (1);")
-    };
-    let rename = "ALTER TABLE parent RENAME TO old;";
-    let swap = format!(
-        "{} {rename} ALTER TABLE new RENAME TO parent;",
-        create("new")
-    );
-    let off = format!("PRAGMA foreign_keys = OFF; {swap} PRAGMA foreign_keys = ON;");
-    for rebuild in [format!("{rename} {}", create("parent")), swap, off] {
-        for (then, children) in [
-            (
-                "ALTER TABLE parent RENAME TO later; UPDATE child SET id = 1",
-                1,
-            ),
-            ("DELETE FROM parent", 0),
-        ] {
-            let step = format!("{rebuild} DROP TABLE old; {then}");
-            assert_eq!(children_after(&step), Ok((children, children)), "{step}");
-        }
-    }
-    let reuse = format!(
-        "{rename} DROP TABLE old; {} ALTER TABLE u RENAME TO old; {} DROP TABLE old",
-        create("u"),
-        create("u")
-    );
-    let error = children_after(&reuse).unwrap_err();
-    assert!(error.starts_with("would give the child tables"), "{error}");
-    let replace = "REPLACE INTO parent VALUES (1); DROP TABLE old";
-    let step = format!("{rename} {} {replace}", create("parent"));
-    assert_eq!(children_after(&step), Ok((1, 1)));
-}
-
-#[test]
-fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
-    let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
-        CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";
-    let restore = "INSERT INTO child SELECT * FROM saved";
-    let rebuild_child = "CREATE TABLE copy AS SELECT * FROM child; DROP TABLE child;
-        ALTER TABLE copy RENAME TO child;";
-    for (step, children) in [
-        (format!("{save} {REBUILD} {restore}"), 1),
-        (
-            format!("INSERT INTO child VALUES (NULL); {save} {REBUILD} {restore} WHERE id"),
-            2,
-        ),
-        (format!("{save} {REBUILD} {rebuild_child} {restore}"), 1),
-        (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
-        (
-            format!("{save} {REBUILD} DELETE FROM child; {restore} WHERE false"),
-            0,
-        ),
-        (
-            format!("{save} DROP TABLE IF EXISTS temp.parent; {restore} WHERE false"),
-            1,
-        ),
-        (
-            format!("{save} {REBUILD} INSERT INTO child SELECT NULL FROM parent"),
-            2,
-        ),
-    ] {
-        assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
-    }
-    let trigger = "CREATE TRIGGER clean AFTER DELETE ON child BEGIN DELETE FROM other; END;";
-    for unclear in [
-        format!("{restore} WHERE false"),
-        "INSERT INTO child SELECT NULL FROM saved".to_owned(),
-        format!("{trigger} {restore}"),
-        format!(
-            "{} {restore}",
-            trigger.replace("AFTER DELETE", "AFTER INSERT")
-        ),
-    ] {
-        let error = children_after(&format!("{save} {REBUILD} {unclear}")).unwrap_err();
-        assert!(error.starts_with("seems to restore the rows"), "{error}");
-    }
-    let on_update = "CREATE TRIGGER deleted_at AFTER UPDATE ON child BEGIN SELECT 'insert'; END;";
-    let step = format!("{on_update} {save} {REBUILD} {restore}");
-    assert_eq!(children_after(&step), Ok((1, 1)));
-    let advised = format!(
-        "INSERT INTO child VALUES (NULL); {save} DELETE FROM child WHERE id; {REBUILD} {trigger}
-         {restore} WHERE id"
-    );
-    assert_eq!(children_after(&advised), Ok((2, 1)));
-    let joined = format!("{save} {restore} JOIN parent USING (id)");
-    let error = children_after(&joined).unwrap_err();
-    assert!(
-        error.starts_with("would duplicate every row of child"),
-        "{error}"
-    );
-}
-
-#[test]
-fn a_step_restores_a_grandchild_after_it_has_dropped_both_ancestors() {
-    let middle = r#"CREATE TABLE middle (id INTEGER PRIMARY KEY,
-        a REFERENCES parent ON DELETE CASCADE, b REFERENCES "PARENT" (id));"#;
-    let tables = format!(
-        "{middle} CREATE TABLE leaf (id REFERENCES middle ON DELETE CASCADE);
-         INSERT INTO middle VALUES (1, 1, 1); INSERT INTO leaf VALUES (1)"
-    );
-    let (mut save, mut restore) = (String::new(), String::new());
-    for table in ["parent", "middle", "leaf"] {
-        save += &format!("CREATE TEMP TABLE saved_{table} AS SELECT * FROM {table};");
-        restore += &format!("INSERT INTO {table} SELECT * FROM saved_{table};");
-    }
-    let step = format!(
-        "{save} DROP TABLE parent; DROP TABLE middle;
-         CREATE TABLE parent (id INTEGER PRIMARY KEY); {middle} {restore}"
-    );
-    block_on(async {
-        let pool = single(":memory:").await;
-        migrator(&[TABLES, &tables, &step])
-            .run(&pool)
-            .await
-            .unwrap();
-        let all = "parent, child, middle, leaf";
-        assert_eq!(count(&pool, all).await, 1);
-    });
-}
-
-#[test]
-fn a_restore_in_a_later_step_fails_instead_of_duplicating_child_rows() {
-    let save = "CREATE TABLE saved AS SELECT * FROM child";
-    let restore = "INSERT INTO child SELECT * FROM saved;";
-    let merge = format!("DELETE FROM child; {restore} {restore}");
-    block_on(async {
-        let pool = single(":memory:").await;
-        let steps = migrator(&[TABLES, save, REBUILD, restore, &merge]);
-        let error = steps.run(&pool).await.unwrap_err();
-        assert!(error.to_string().contains("delete those rows"), "{error}");
-        assert_eq!(count(&pool, "child").await, 1);
-        pool.execute("DELETE FROM child").await.unwrap();
-        steps.run(&pool).await.unwrap();
-        assert_eq!(count(&pool, "child").await, 2);
-    });
 }
 
 #[test]

@@ -1,0 +1,274 @@
+//! Child rows in migration steps that rebuild their parent table.
+
+use ringlite_sqlx::{RingliteConnectOptions, RinglitePool};
+
+use super::migration_runs::{NO_TRANSACTION, REBUILD, TABLES, count, migrator};
+use super::{block_on, single};
+
+#[test]
+fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
+    let empty = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);";
+    let copy_back = format!(
+        "CREATE TABLE copy AS SELECT * FROM parent; {empty} INSERT INTO parent SELECT * FROM copy"
+    );
+    let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
+    block_on(async {
+        for (sql, children) in [(REBUILD, 1), (&copy_back, 1), (empty, 0)] {
+            for start in ["", NO_TRANSACTION] {
+                let options = RingliteConnectOptions::new().foreign_keys(true);
+                let pool = RinglitePool::connect_with(options).await.unwrap();
+                let migrator = migrator(&[TABLES, &off, &format!("{start}{sql}")]);
+                migrator.run_to(2, &pool).await.unwrap();
+                migrator.run(&pool).await.unwrap();
+                assert_eq!(count(&pool, "child").await, children, "{start}{sql}");
+            }
+        }
+    });
+}
+
+/// Runs the steps with sqlx, with and without a transaction and `foreign_keys(true)`, and with
+/// `Database::migrate`. All must agree on the error, or else on the rows of `child` and `other`.
+fn children_after(step: &str) -> Result<(i64, i64), String> {
+    let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
+        INSERT INTO other VALUES (1);";
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = ringlite::Node::builder(directory.path()).start().unwrap();
+    let reason = |error: String| error.split_once(" it ").expect(&error).1.to_owned();
+    let mut results = Vec::new();
+    for way in 0..4 {
+        let database = node.database(&format!("way{way}")).unwrap();
+        let options = RingliteConnectOptions::from(database.clone());
+        results.push(block_on(async {
+            let options = if way == 1 {
+                options.foreign_keys(true)
+            } else {
+                options
+            };
+            let pool = RinglitePool::connect_with(options).await.unwrap();
+            let step = format!("{}{step}", if way == 2 { NO_TRANSACTION } else { "" });
+            let steps = [TABLES, other, &step];
+            match way {
+                3 => (database.migrate_async(&steps).await)
+                    .map(drop)
+                    .map_err(|it| it.to_string()),
+                _ => (migrator(&steps).run(&pool).await).map_err(|it| it.to_string()),
+            }
+            .map_err(reason)?;
+            Ok((count(&pool, "child").await, count(&pool, "other").await))
+        }));
+    }
+    assert!(
+        results.iter().all(|it| *it == results[0]),
+        "{step}: {results:?}"
+    );
+    results.remove(0)
+}
+
+#[test]
+fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on() {
+    let create = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);";
+    for rebuild in [
+        REBUILD,
+        &format!("DROP TABLE parent; {create}"),
+        "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
+        &format!("ALTER TABLE parent RENAME TO old; {create} DROP TABLE old"),
+    ] {
+        let step = format!("PRAGMA foreign_keys = ON; {rebuild}");
+        assert_eq!(children_after(&step), Ok((1, 1)), "{step}");
+    }
+}
+
+#[test]
+fn children_follow_a_renamed_table_until_its_drop_and_then_refer_to_the_new_one() {
+    let create = |name| {
+        format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES (1);")
+    };
+    let rename = "ALTER TABLE parent RENAME TO old;";
+    let swap = format!(
+        "{} {rename} ALTER TABLE new RENAME TO parent;",
+        create("new")
+    );
+    let off = format!("PRAGMA foreign_keys = OFF; {swap} PRAGMA foreign_keys = ON;");
+    for rebuild in [format!("{rename} {}", create("parent")), swap, off] {
+        for (then, children) in [
+            (
+                "ALTER TABLE parent RENAME TO later; UPDATE child SET id = 1",
+                1,
+            ),
+            ("DELETE FROM parent", 0),
+        ] {
+            let step = format!("{rebuild} DROP TABLE old; {then}");
+            assert_eq!(children_after(&step), Ok((children, children)), "{step}");
+        }
+    }
+    let reuse = format!(
+        "{rename} DROP TABLE old; {} ALTER TABLE u RENAME TO old; {} DROP TABLE old",
+        create("u"),
+        create("u")
+    );
+    let error = children_after(&reuse).unwrap_err();
+    assert!(error.starts_with("would give the child tables"), "{error}");
+    let empty = "CREATE TABLE child (n); CREATE TABLE other (n)";
+    let step = format!("{reuse}; DROP TABLE child; DROP TABLE other; {empty}");
+    assert_eq!(children_after(&step), Ok((0, 0)));
+    let replace = "REPLACE INTO parent VALUES (1); DROP TABLE old";
+    let step = format!("{rename} {} {replace}", create("parent"));
+    assert_eq!(children_after(&step), Ok((1, 1)));
+}
+
+#[test]
+fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
+    let save = "CREATE TEMP TABLE saved AS SELECT * FROM child;
+        CREATE TRIGGER guard BEFORE DELETE ON parent BEGIN SELECT raise(ABORT, 'fired'); END;";
+    let restore = "INSERT INTO child SELECT * FROM saved";
+    let rebuild_child = "CREATE TABLE copy AS SELECT * FROM child; DROP TABLE child;
+        ALTER TABLE copy RENAME TO child;";
+    for (step, children) in [
+        (format!("{save} {REBUILD} {restore}"), 1),
+        (
+            format!("INSERT INTO child VALUES (NULL); {save} {REBUILD} {restore} WHERE id"),
+            2,
+        ),
+        (format!("{save} {REBUILD} {rebuild_child} {restore}"), 1),
+        (format!("{save} DELETE FROM child; {REBUILD} {restore}"), 1),
+        (
+            format!("{save} {REBUILD} DELETE FROM child; {restore} WHERE false"),
+            0,
+        ),
+        (
+            format!("{save} DROP TABLE IF EXISTS temp.parent; {restore} WHERE false"),
+            1,
+        ),
+        (
+            format!("{save} {REBUILD} INSERT INTO child SELECT NULL FROM parent"),
+            2,
+        ),
+    ] {
+        assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
+    }
+    let trigger = "CREATE TRIGGER clean AFTER DELETE ON child BEGIN DELETE FROM other; END;";
+    for unclear in [
+        "INSERT INTO child SELECT NULL FROM saved".to_owned(),
+        format!("{trigger} {restore}"),
+        format!(
+            "{} {restore}",
+            trigger.replace("AFTER DELETE", "AFTER INSERT")
+        ),
+    ] {
+        let error = children_after(&format!("{save} {REBUILD} {unclear}")).unwrap_err();
+        assert!(error.starts_with("seems to restore the rows"), "{error}");
+    }
+    let on_update = "CREATE TRIGGER deleted_at AFTER UPDATE ON child BEGIN SELECT 'insert'; END;";
+    let step = format!("{on_update} {save} {REBUILD} {restore}");
+    assert_eq!(children_after(&step), Ok((1, 1)));
+    let advised = format!(
+        "INSERT INTO child VALUES (NULL); {save} DELETE FROM child WHERE id; {REBUILD} {trigger}
+         {restore} WHERE id"
+    );
+    assert_eq!(children_after(&advised), Ok((2, 1)));
+}
+
+#[test]
+fn a_step_restores_a_grandchild_after_it_has_dropped_both_ancestors() {
+    let middle = r#"CREATE TABLE middle (id INTEGER PRIMARY KEY,
+        a REFERENCES parent ON DELETE CASCADE, b REFERENCES "PARENT" (id));"#;
+    let tables = format!(
+        "{middle} CREATE TABLE leaf (id REFERENCES middle ON DELETE CASCADE);
+         INSERT INTO middle VALUES (1, 1, 1); INSERT INTO leaf VALUES (1)"
+    );
+    let (mut save, mut restore) = (String::new(), String::new());
+    for table in ["parent", "middle", "leaf"] {
+        save += &format!("CREATE TEMP TABLE saved_{table} AS SELECT * FROM {table};");
+        restore += &format!("INSERT INTO {table} SELECT * FROM saved_{table};");
+    }
+    let step = format!(
+        "{save} DROP TABLE parent; DROP TABLE middle;
+         CREATE TABLE parent (id INTEGER PRIMARY KEY); {middle} {restore}"
+    );
+    block_on(async {
+        let pool = single(":memory:").await;
+        migrator(&[TABLES, &tables, &step])
+            .run(&pool)
+            .await
+            .unwrap();
+        let all = "parent, child, middle, leaf";
+        assert_eq!(count(&pool, all).await, 1);
+    });
+}
+
+#[test]
+fn an_insert_that_is_no_restore_adds_to_the_child_rows_as_in_version_0_3() {
+    let rebuild = format!("{REBUILD} INSERT INTO parent VALUES (2);");
+    let without = "WHERE id NOT IN (SELECT id FROM";
+    for (saved, insert, children) in [
+        (
+            &*format!("2 FROM parent {without} child WHERE 0)"),
+            "* FROM saved",
+            2,
+        ),
+        (
+            &format!("id FROM parent {without} child)"),
+            "* FROM saved",
+            1,
+        ),
+        (
+            "* FROM child",
+            &*format!("id FROM parent {without} saved)"),
+            2,
+        ),
+        ("max(id) + 1 FROM child", "* FROM saved", 2),
+        ("2 FROM child JOIN parent", "* FROM saved", 2),
+        ("* FROM child", "* FROM saved WHERE false", 1),
+        ("* FROM child", &format!("* FROM saved {without} child)"), 1),
+    ] {
+        let step = format!(
+            "CREATE TABLE saved AS SELECT {saved}; {rebuild} INSERT INTO child SELECT {insert}"
+        );
+        assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
+    }
+    let double = "CREATE TABLE saved AS SELECT * FROM child; INSERT INTO child SELECT * FROM saved";
+    assert_eq!(children_after(double), Ok((2, 1)));
+}
+
+#[test]
+fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
+    let tables = "DROP TABLE child; CREATE TABLE second (id INTEGER PRIMARY KEY);
+        CREATE TABLE child (n INTEGER PRIMARY KEY, a REFERENCES parent ON DELETE CASCADE,
+            b REFERENCES second ON DELETE CASCADE);
+        INSERT INTO second VALUES (1); INSERT INTO child VALUES (1, 1, 1), (2, 1, 1), (3, NULL, 1);
+        CREATE TABLE saved AS SELECT * FROM child;";
+    let restore = "INTO child SELECT * FROM saved";
+    let run = |restore: String| children_after(&format!("{tables} {REBUILD} {restore}"));
+    assert_eq!(run(format!("INSERT {restore} WHERE a")), Ok((3, 1)));
+    let parts = format!("INSERT {restore} WHERE n = 1; INSERT {restore} WHERE n = 2");
+    assert_eq!(run(parts), Ok((3, 1)));
+    assert_eq!(
+        run(format!("INSERT OR IGNORE {restore} WHERE n = 1")),
+        Ok((3, 1))
+    );
+    let changed = "INTO child SELECT n, a, NULL FROM saved";
+    let replaced = format!("REPLACE {changed}; DELETE FROM second");
+    assert_eq!(run(replaced), Ok((3, 1)));
+    for (restore, problem) in [
+        (format!("INSERT {restore} WHERE n = 1"), "missing"),
+        (format!("INSERT {changed}"), "changed"),
+        (format!("INSERT OR IGNORE {changed}"), "changed"),
+    ] {
+        let error = run(restore).unwrap_err();
+        assert!(error.contains(&format!("would be {problem}")), "{error}");
+    }
+}
+
+#[test]
+fn a_step_that_switches_foreign_keys_on_and_restores_all_children_may_change_them() {
+    let step = format!(
+        "PRAGMA foreign_keys = ON; CREATE TABLE saved AS SELECT * FROM child; {REBUILD}
+         INSERT INTO parent VALUES (2); INSERT INTO child SELECT id + 1 FROM saved"
+    );
+    block_on(async {
+        let pool = single(":memory:").await;
+        migrator(&[TABLES, &step]).run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 1);
+        assert_eq!(count(&pool, "child WHERE id = 2").await, 1);
+    });
+}

@@ -7,13 +7,11 @@
 mod outline;
 mod restore;
 
-use std::collections::BTreeMap;
-
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 
 use self::outline::{Action, Link, Outline};
-use self::restore::Restore;
+use self::restore::{Restore, Restores};
 
 const FOREIGN_KEYS: &str = "foreign_keys";
 /// The tables that refer to the table `?1`, directly or through others.
@@ -70,8 +68,7 @@ pub struct StepContext {
 /// Runs the statements of a step.
 pub struct Rebuilds {
     outline: Outline,
-    /// The inserts that may restore rows which a drop has kept, by their places.
-    restores: BTreeMap<usize, Restore>,
+    restores: Restores,
 }
 
 impl Rebuilds {
@@ -79,7 +76,7 @@ impl Rebuilds {
     pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
         Self {
             outline: Outline::new(statements),
-            restores: BTreeMap::new(),
+            restores: Restores::default(),
         }
     }
 
@@ -109,22 +106,21 @@ impl Rebuilds {
                         context.expects_cascades && self.expect_restores(tx, place, &table).await?;
                     keeps_children |= self.prepare_drop(tx, place, &table, is_restored).await?;
                 }
-                let undo = match keeps_children {
-                    true => switch(tx, FOREIGN_KEYS, false).await?,
-                    false => None,
-                };
-                tx.run_statement().await?;
-                run_if_any(tx, undo.as_deref()).await
+                match keeps_children {
+                    true => without_foreign_keys(tx, tx.run_statement()).await?,
+                    false => tx.run_statement().await?,
+                }
+                self.restores.forget_deleted(tx, place).await
             }
-            Action::Insert(table) if self.restores.contains_key(&place) => {
-                restore::run(tx, &table, place, &mut self.restores).await
+            Action::Insert(table) if self.restores.has(place) => {
+                self.restores.run(tx, &table, place).await
             }
             _ => tx.run_statement().await,
         }
     }
 
     /// Notes the inserts that may restore the children of a table. Returns true if some of those
-    /// have rows, and the step restores all such children from plain copies.
+    /// have rows, and there is such an insert for each of these.
     async fn expect_restores<T: StepTransaction>(
         &mut self,
         tx: &T,
@@ -137,22 +133,31 @@ impl Rebuilds {
         let (mut has_any, mut has_all) = (false, true);
         for child in descendants(tx, table, true).await? {
             let inserts = self.outline.restores(place, parent, &child, Link::Mention);
-            if inserts.is_empty() {
-                has_all &=
-                    count(tx, &format!("(SELECT 1 FROM {} LIMIT 1)", in_main(&child))).await? == 0;
+            let rows_due = match inserts.is_empty() {
+                true => 0,
+                false => count_cascading(tx, &child, &emptied).await?,
+            };
+            if rows_due == 0 {
+                let first_row = format!("(SELECT 1 FROM {} LIMIT 1)", in_main(&child));
+                has_all &= count(tx, &first_row).await? == 0;
                 continue;
             }
-            let rows = count(tx, &in_main(&child)).await?;
-            let rows_due = count_cascading(tx, &child, &emptied).await?;
+            has_any = true;
+            let rows_kept = count(tx, &in_main(&child)).await?;
             let copies = self.outline.restores(place, parent, &child, Link::Copy);
-            let is_restored = rows_due > 0 && !copies.is_empty();
-            (has_any, has_all) = (
-                has_any || is_restored,
-                has_all && (is_restored || rows == 0),
-            );
-            for at in inserts.into_iter().filter(|_| rows_due > 0) {
-                let restore = Restore::new(&child, rows, rows_due, copies.contains(&at));
-                self.restores.insert(at, restore);
+            // One that looks at the table's rows does not count on their deletion.
+            for at in inserts
+                .into_iter()
+                .filter(|at| !self.outline.reads_its_target(*at))
+            {
+                let restore = Restore {
+                    drop: place,
+                    child: child.clone(),
+                    rows_kept,
+                    rows_due,
+                    is_from_plain_copy: copies.contains(&at),
+                };
+                self.restores.expect(at, restore);
             }
         }
         Ok(has_any && has_all)
@@ -168,7 +173,7 @@ impl Rebuilds {
     ) -> Result<bool, T::Error> {
         let children = names(tx, CHILDREN, table).await?;
         match self.outline.replacement(place) {
-            Some(parent) if parent == table => Ok(!is_restored),
+            Some(parent) if parent == table => Ok(!is_restored && !children.is_empty()),
             Some(parent) => {
                 if !children.is_empty() {
                     redirect_children(tx, table, parent).await?;
@@ -250,6 +255,15 @@ async fn redirect_children<T: StepTransaction>(
         run_if_any(tx, undo.as_deref()).await?;
     }
     run_if_any(tx, undo_legacy.as_deref()).await
+}
+
+async fn without_foreign_keys<T: StepTransaction, R>(
+    tx: &T,
+    work: impl Future<Output = Result<R, T::Error>>,
+) -> Result<R, T::Error> {
+    let undo = switch(tx, FOREIGN_KEYS, false).await?;
+    let result = work.await?;
+    run_if_any(tx, undo.as_deref()).await.map(|()| result)
 }
 
 /// Sets a PRAGMA. If that changes it, returns the statement that sets it back.

@@ -103,6 +103,16 @@ impl Outline {
         self.0[place..].iter().any(|it| it.drops(name))
     }
 
+    /// Whether the statement at this place inserts into a table that it also reads.
+    pub(super) fn reads_its_target(&self, place: usize) -> bool {
+        let Statement {
+            action, sources, ..
+        } = &self.0[place];
+        // A temporary copy may have the name of its table.
+        matches!(action, Action::Insert(table)
+            if sources.contains(table) && self.0[place].origin.as_ref() != Some(table))
+    }
+
     /// The inserts into `child` from a table that was filled from it before the drop of `parent` at
     /// `place`. There are none once the step itself has removed all its rows.
     pub(super) fn restores(
@@ -116,7 +126,8 @@ impl Outline {
         let mut copies = BTreeSet::new();
         // The tables that would have the child rows which survive the drop.
         let mut survivors = BTreeSet::from([child]);
-        let mut child_names = BTreeSet::from([child]);
+        // Its names before the drop, and the names that it may have afterwards.
+        let (mut child_names, mut later_names) = (survivors.clone(), survivors.clone());
         for earlier in self.0[..place].iter().rev() {
             if let Action::Rename { from, to } = &earlier.action
                 && child_names.contains(to.as_str())
@@ -133,7 +144,10 @@ impl Outline {
                 && (link == Link::Mention || statement.reads_one_table());
             match &statement.action {
                 Action::Insert(table)
-                    if at > place && reads_copy && survivors.contains(&**table) =>
+                    if at > place
+                        && reads_copy
+                        && later_names.contains(&**table)
+                        && survivors.contains(&**table) =>
                 {
                     restores.push(at);
                 }
@@ -153,6 +167,7 @@ impl Outline {
                     }
                     if at > place && survivors.remove(from.as_str()) {
                         survivors.insert(to);
+                        later_names.insert(to);
                     }
                 }
                 _ => {}

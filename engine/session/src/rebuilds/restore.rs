@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
-use super::{
-    COLUMNS_IN_MAIN, FOREIGN_KEYS, StepTransaction, count, in_main, names, run_if_any, switch,
-};
+use super::{COLUMNS_IN_MAIN, StepTransaction, count, in_main, names, without_foreign_keys};
 
 const SAVEPOINT: &str = "ringlite_restore";
 const KEPT: &str = "temp.ringlite_kept_rows";
@@ -20,102 +18,130 @@ const TRIGGER_TEXTS: &str = "
     SELECT sql FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
     WHERE type = 'trigger' AND lower(tbl_name) = ?";
 
+/// What is known at a drop about a later insert.
 pub(super) struct Restore {
-    /// The name of the table at the drop.
-    child: String,
-    /// The number of its rows at the drop.
-    rows_kept: i64,
-    /// How many of those SQLite would have deleted.
-    rows_due: i64,
-    is_from_plain_copy: bool,
-    /// How many of them the insert would have brought back, if it was skipped.
-    rows_skipped: i64,
+    /// The place of the drop.
+    pub(super) drop: usize,
+    /// The name of the table at that time.
+    pub(super) child: String,
+    pub(super) rows_kept: i64,
+    /// How many of them SQLite would have deleted.
+    pub(super) rows_due: i64,
+    pub(super) is_from_plain_copy: bool,
 }
 
-impl Restore {
-    pub(super) fn new(
-        child: &str,
-        rows_kept: i64,
-        rows_due: i64,
-        is_from_plain_copy: bool,
-    ) -> Self {
-        Self {
-            child: child.to_owned(),
-            rows_kept,
-            rows_due,
-            is_from_plain_copy,
-            rows_skipped: 0,
+/// What has become of such an insert.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Ran,
+    /// It would have brought back this many of the kept rows.
+    Skipped(i64),
+}
+
+/// The inserts that may restore kept rows, by their places.
+#[derive(Default)]
+pub(super) struct Restores(BTreeMap<usize, (Restore, Option<Outcome>)>);
+
+impl Restores {
+    pub(super) fn expect(&mut self, place: usize, restore: Restore) {
+        self.0.insert(place, (restore, None));
+    }
+
+    pub(super) fn has(&self, place: usize) -> bool {
+        self.0.contains_key(&place)
+    }
+
+    /// Follows the drop at this place, which may have deleted the rows after all.
+    pub(super) async fn forget_deleted<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        place: usize,
+    ) -> Result<(), T::Error> {
+        let restores = self.0.values().map(|(restore, _)| restore);
+        let kept = restores.filter(|it| it.drop == place);
+        let kept = BTreeMap::from_iter(kept.map(|it| (it.child.clone(), it.rows_kept)));
+        for (child, rows) in kept {
+            if count(tx, &in_main(&child)).await? < rows {
+                self.forget(&child);
+            }
+        }
+        Ok(())
+    }
+
+    fn forget(&mut self, child: &str) {
+        self.0.retain(|_, (restore, _)| restore.child != child);
+    }
+
+    /// Runs or skips the insert at this place.
+    pub(super) async fn run<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        table: &str,
+        place: usize,
+    ) -> Result<(), T::Error> {
+        let (restore, rows) = (&self.0[&place].0, count(tx, &in_main(table)).await?);
+        let (child, rows_due) = (restore.child.clone(), restore.rows_due);
+        if rows < restore.rows_kept {
+            // The step has deleted rows itself.
+            self.forget(&child);
+            return tx.run_statement().await;
+        }
+        // Foreign keys are off, so that a REPLACE of kept rows does not delete their children.
+        let attempt = attempt(tx, table, rows, restore.is_from_plain_copy);
+        let outcome = match without_foreign_keys(tx, attempt).await? {
+            Some(outcome) => outcome,
+            None => tx.run_statement().await.map(|()| Outcome::Ran)?,
+        };
+        self.0.entry(place).and_modify(|it| it.1 = Some(outcome));
+        let mut rows_back = 0;
+        for (_, outcome) in self.0.values().filter(|(it, _)| it.child == child) {
+            match outcome {
+                Some(Outcome::Skipped(rows)) => rows_back += rows,
+                Some(Outcome::Ran) => {}
+                None => return Ok(()),
+            }
+        }
+        match rows_back > 0 && rows_back < rows_due {
+            true => Err(unclear::<T>(table, "some would be missing")),
+            false => Ok(()),
         }
     }
 }
 
-/// What an insert does to the table with its kept rows.
-#[derive(PartialEq, Eq)]
-enum Effect {
-    Nothing,
-    Replaces,
-    Adds,
-}
-
-/// What it brings to the emptied table.
-enum Rows {
-    Nothing,
-    /// This many of the kept rows.
-    Kept(i64),
-    Other,
-}
-
-/// Runs or skips the insert at this place.
-pub(super) async fn run<T: StepTransaction>(
+/// Tries the insert into a table with this many rows. `None`: it is no restore, and has yet to run.
+async fn attempt<T: StepTransaction>(
     tx: &T,
     table: &str,
-    place: usize,
-    restores: &mut BTreeMap<usize, Restore>,
-) -> Result<(), T::Error> {
-    let (restore, rows) = (&restores[&place], count(tx, &in_main(table)).await?);
-    // The step has deleted rows itself, or its drop has cascaded.
-    if rows < restore.rows_kept {
-        return tx.run_statement().await;
-    }
+    rows: i64,
+    is_from_plain_copy: bool,
+) -> Result<Option<Outcome>, T::Error> {
+    let undo = format!("ROLLBACK TO {SAVEPOINT}");
     execute(tx, &format!("SAVEPOINT {SAVEPOINT}")).await?;
-    let effect = insert(tx, table, rows).await;
-    if matches!(effect, Ok(Effect::Replaces)) {
-        return execute(tx, &format!("RELEASE {SAVEPOINT}")).await;
-    }
-    let has_no_effect = roll_back(tx, effect)
-        .await?
-        .is_ok_and(|it| it == Effect::Nothing);
-    let undo = switch(tx, FOREIGN_KEYS, false).await?;
-    let brought = roll_back(tx, insert_into_emptied(tx, table).await).await?;
-    run_if_any(tx, undo.as_deref()).await?;
+    let inserted = tx.run_statement().await;
+    let outcome = if inserted.is_ok() && count(tx, &in_main(table)).await? <= rows {
+        Ok(Some(Outcome::Ran))
+    } else if let Err(error) = execute(tx, &undo).await {
+        // The insert's error has ended the transaction.
+        return inserted.and(Err(error));
+    } else if has_triggers(tx, table).await? {
+        Err("that might fire its triggers")
+    } else {
+        let kept = count_kept_in_emptied(tx, table).await?;
+        execute(tx, &undo).await?;
+        (kept.map(|rows| Some(Outcome::Skipped(rows)))).ok_or("some would be changed")
+    };
     execute(tx, &format!("RELEASE {SAVEPOINT}")).await?;
-    match brought {
-        Ok(Rows::Kept(rows)) if !has_no_effect => {
-            restores
-                .entry(place)
-                .and_modify(|it| it.rows_skipped = rows);
-            check_skipped(tx, table, place, restores).await
-        }
-        Ok(Rows::Other) if restore.is_from_plain_copy => {
-            Err(unclear::<T>(table, "some would be changed"))
-        }
-        Err(error) if restore.is_from_plain_copy && !has_no_effect => Err(error),
-        _ => tx.run_statement().await,
-    }
-}
-
-async fn insert<T: StepTransaction>(tx: &T, table: &str, rows: i64) -> Result<Effect, T::Error> {
-    tx.run_statement().await?;
-    if count(tx, &in_main(table)).await? > rows {
-        return Ok(Effect::Adds);
-    }
-    Ok(match count(tx, "(SELECT 1 WHERE changes())").await? {
-        0 => Effect::Nothing,
-        _ => Effect::Replaces,
+    outcome.or_else(|problem| match is_from_plain_copy {
+        true => Err(unclear::<T>(table, problem)),
+        false => Ok(None),
     })
 }
 
-async fn insert_into_emptied<T: StepTransaction>(tx: &T, table: &str) -> Result<Rows, T::Error> {
+/// Runs the insert on the emptied table. Returns the number of its rows, if the table had them all.
+async fn count_kept_in_emptied<T: StepTransaction>(
+    tx: &T,
+    table: &str,
+) -> Result<Option<i64>, T::Error> {
     let (columns, table) = (names(tx, COLUMNS_IN_MAIN, table).await?, in_main(table));
     execute(tx, &format!("CREATE TABLE {KEPT} AS SELECT * FROM {table}")).await?;
     execute(tx, &format!("DELETE FROM {table}")).await?;
@@ -123,47 +149,17 @@ async fn insert_into_emptied<T: StepTransaction>(tx: &T, table: &str) -> Result<
     // Equal rows are numbered, so that each has to match a row of its own.
     let binary = |name: &String| format!("{} COLLATE BINARY", quoted(name));
     let columns = Vec::from_iter(columns.iter().map(binary)).join(", ");
-    let [brought, kept] = [&table, KEPT].map(|rows| {
+    let [inserted, kept] = [&table, KEPT].map(|rows| {
         format!("SELECT {columns}, row_number() OVER (PARTITION BY {columns}) FROM {rows}")
     });
-    let other = count(tx, &format!("({brought} EXCEPT {kept})")).await?;
-    Ok(match (count(tx, &table).await?, other) {
-        (0, _) => Rows::Nothing,
-        (rows, 0) => Rows::Kept(rows),
-        _ => Rows::Other,
-    })
+    let others = count(tx, &format!("({inserted} EXCEPT {kept})")).await?;
+    Ok(Some(count(tx, &table).await?).filter(|rows| *rows > 0 && others == 0))
 }
 
-/// Fails if the table's restores, being skipped, leave another result than in SQLite.
-async fn check_skipped<T: StepTransaction>(
-    tx: &T,
-    table: &str,
-    place: usize,
-    restores: &BTreeMap<usize, Restore>,
-) -> Result<(), T::Error> {
-    let triggers = names(tx, TRIGGER_TEXTS, table).await?;
+/// Whether deleting or inserting rows may fire a trigger.
+async fn has_triggers<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
     let may_fire = |sql: &String| tokens(sql).any(|word| is_one_of(word, &["INSERT", "DELETE"]));
-    if triggers.iter().any(may_fire) {
-        return Err(unclear::<T>(table, "that might fire its triggers"));
-    }
-    let this = &restores[&place];
-    let parts = || restores.iter().filter(|(_, it)| it.child == this.child);
-    let is_last = parts().all(|(at, _)| *at <= place);
-    if is_last && parts().map(|(_, it)| it.rows_skipped).sum::<i64>() < this.rows_due {
-        return Err(unclear::<T>(table, "some would be missing"));
-    }
-    Ok(())
-}
-
-/// Undoes a trial, and returns its result. If its error has ended the transaction, fails with that.
-async fn roll_back<T: StepTransaction, R>(
-    tx: &T,
-    result: Result<R, T::Error>,
-) -> Result<Result<R, T::Error>, T::Error> {
-    match execute(tx, &format!("ROLLBACK TO {SAVEPOINT}")).await {
-        Ok(()) => Ok(result),
-        Err(error) => result.and(Err(error)),
-    }
+    Ok(names(tx, TRIGGER_TEXTS, table).await?.iter().any(may_fire))
 }
 
 async fn execute<T: StepTransaction>(tx: &T, sql: &str) -> Result<(), T::Error> {

@@ -226,6 +226,34 @@ fn an_insert_that_is_no_restore_adds_to_the_child_rows_as_in_version_0_3() {
         );
         assert_eq!(children_after(&step), Ok((children, 1)), "{step}");
     }
+    let save = "CREATE TABLE saved AS SELECT * FROM child;";
+    let guard =
+        "CREATE TRIGGER guard BEFORE DELETE ON child BEGIN SELECT raise(ROLLBACK, ''); END;";
+    for (step, rows) in [
+        (
+            format!(
+                "{save} {rebuild}
+                 INSERT INTO child SELECT id + (SELECT count(*) FROM child) FROM saved"
+            ),
+            (2, 1),
+        ),
+        (
+            format!(
+                "{guard} CREATE TABLE saved AS SELECT max(id) + 1 FROM child; {rebuild}
+                 INSERT INTO child SELECT * FROM saved"
+            ),
+            (2, 1),
+        ),
+        (
+            format!(
+                "{save} {rebuild} INSERT INTO other SELECT * FROM child;
+                 INSERT INTO other SELECT * FROM saved"
+            ),
+            (1, 3),
+        ),
+    ] {
+        assert_eq!(children_after(&step), Ok(rows), "{step}");
+    }
     let double = "CREATE TABLE saved AS SELECT * FROM child; INSERT INTO child SELECT * FROM saved";
     assert_eq!(children_after(double), Ok((2, 1)));
 }
@@ -252,7 +280,10 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
     for (restore, problem) in [
         (format!("INSERT {restore} WHERE n = 1"), "missing"),
         (format!("INSERT {changed}"), "changed"),
-        (format!("INSERT OR IGNORE {changed}"), "changed"),
+        (
+            format!("INSERT {restore} WHERE n = 1; INSERT {restore} WHERE n = 7"),
+            "missing",
+        ),
     ] {
         let error = run(restore).unwrap_err();
         assert!(error.contains(&format!("would be {problem}")), "{error}");
@@ -261,14 +292,31 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
 
 #[test]
 fn a_step_that_switches_foreign_keys_on_and_restores_all_children_may_change_them() {
+    let unrelated = "CREATE TABLE u (n); DROP TABLE u; CREATE TABLE u AS SELECT 1;";
+    let restore = "INSERT INTO child SELECT id + 1 FROM saved;";
+    for copy in ["child", "child JOIN parent USING (id)"] {
+        let step = format!(
+            "PRAGMA foreign_keys = ON; {unrelated} CREATE TABLE saved AS SELECT * FROM {copy};
+             {REBUILD} INSERT INTO parent VALUES (2); INSERT INTO child VALUES (2);
+             {restore} {restore}"
+        );
+        block_on(async {
+            let pool = single(":memory:").await;
+            migrator(&[TABLES, &step]).run(&pool).await.unwrap();
+            assert_eq!(count(&pool, "child").await, 3);
+            assert_eq!(count(&pool, "child WHERE id = 2").await, 3);
+        });
+    }
+}
+
+#[test]
+fn a_restore_by_replace_keeps_the_grandchildren() {
     let step = format!(
-        "PRAGMA foreign_keys = ON; CREATE TABLE saved AS SELECT * FROM child; {REBUILD}
-         INSERT INTO parent VALUES (2); INSERT INTO child SELECT id + 1 FROM saved"
+        "CREATE TABLE middle (id INTEGER PRIMARY KEY REFERENCES parent ON DELETE CASCADE);
+         INSERT INTO middle VALUES (1); DROP TABLE child;
+         CREATE TABLE child (id REFERENCES middle ON DELETE CASCADE); INSERT INTO child VALUES (1);
+         CREATE TABLE saved AS SELECT * FROM middle; {REBUILD}
+         REPLACE INTO middle SELECT * FROM saved"
     );
-    block_on(async {
-        let pool = single(":memory:").await;
-        migrator(&[TABLES, &step]).run(&pool).await.unwrap();
-        assert_eq!(count(&pool, "child").await, 1);
-        assert_eq!(count(&pool, "child WHERE id = 2").await, 1);
-    });
+    assert_eq!(children_after(&step), Ok((1, 1)));
 }

@@ -1,8 +1,7 @@
-//! Keeps child rows while a migration step rebuilds their parent table.
+//! Runs the statements of a migration step that rebuilds a table with children.
 //!
-//! With foreign keys on, SQLite's `DROP TABLE` deletes the child rows. Most rebuilds assume that
-//! they are off, so the drop runs with them off. Other steps expect the deletion, and restore the
-//! rows from a copy: see [`restore`].
+//! The session's settings decide whether a `DROP TABLE` keeps the child rows, never the text of the
+//! step. Where it keeps them unlike SQLite, the step may restore them from a copy: see [`restore`].
 
 mod outline;
 mod restore;
@@ -10,18 +9,17 @@ mod restore;
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 
-use self::outline::{Action, Link, Outline};
+use self::outline::{Action, Outline};
 use self::restore::{Restore, Restores};
 
 const FOREIGN_KEYS: &str = "foreign_keys";
-/// The tables that refer to the table `?1`, directly or through others.
+/// The tables that a deletion from the table `?1` reaches by cascade.
 const DESCENDANTS: &str = r#"
     WITH RECURSIVE reached (name) AS (
         VALUES (?1)
         UNION SELECT lower(child.name)
         FROM reached, main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
-        WHERE child.type = 'table' AND lower("table") = reached.name
-            AND (?2 OR on_delete = 'CASCADE')
+        WHERE child.type = 'table' AND on_delete = 'CASCADE' AND lower("table") = reached.name
     )
     SELECT name FROM reached WHERE name <> ?1"#;
 /// Pairs of a parent and a column.
@@ -61,7 +59,7 @@ pub trait StepTransaction {
 pub struct StepContext {
     /// Whether the step may count on a `DROP TABLE` to delete child rows.
     pub expects_cascades: bool,
-    /// Whether a `DROP TABLE` keeps child rows even if the step does not rebuild that table.
+    /// Whether a `DROP TABLE` runs with foreign keys off.
     pub keeps_children: bool,
 }
 
@@ -102,9 +100,10 @@ impl Rebuilds {
             Action::Drop { table, schema } => {
                 let mut keeps_children = context.keeps_children;
                 if is_in_main(tx, schema.as_deref(), &table).await? {
-                    let is_restored =
-                        context.expects_cascades && self.expect_restores(tx, place, &table).await?;
-                    keeps_children |= self.prepare_drop(tx, place, &table, is_restored).await?;
+                    if context.expects_cascades {
+                        self.expect_restores(tx, place, &table).await?;
+                    }
+                    keeps_children |= self.redirect_if_renamed(tx, place, &table).await?;
                 }
                 match keeps_children {
                     true => without_foreign_keys(tx, tx.run_statement()).await?,
@@ -119,66 +118,49 @@ impl Rebuilds {
         }
     }
 
-    /// Notes the inserts that may restore the children of a table. Returns true if some of those
-    /// have rows, and there is such an insert for each of these.
+    /// Notes the inserts that may restore the children of a table.
     async fn expect_restores<T: StepTransaction>(
         &mut self,
         tx: &T,
         place: usize,
         table: &str,
-    ) -> Result<bool, T::Error> {
+    ) -> Result<(), T::Error> {
         let parent = self.outline.replacement(place).unwrap_or(table);
-        let mut emptied = descendants(tx, table, false).await?;
-        emptied.push(table.to_owned());
-        let (mut has_any, mut has_all) = (false, true);
-        for child in descendants(tx, table, true).await? {
-            let inserts = self.outline.restores(place, parent, &child, Link::Mention);
-            let rows_due = match inserts.is_empty() {
-                true => 0,
-                false => count_cascading(tx, &child, &emptied).await?,
-            };
-            if rows_due == 0 {
-                let first_row = format!("(SELECT 1 FROM {} LIMIT 1)", in_main(&child));
-                has_all &= count(tx, &first_row).await? == 0;
+        let descendants = names(tx, DESCENDANTS, table).await?;
+        let emptied = [&descendants[..], &[table.to_owned()]].concat();
+        for child in descendants {
+            let inserts = self.outline.restores(place, parent, &child);
+            if inserts.is_empty() {
                 continue;
             }
-            has_any = true;
             let rows_kept = count(tx, &in_main(&child)).await?;
-            let copies = self.outline.restores(place, parent, &child, Link::Copy);
-            // One that looks at the table's rows does not count on their deletion.
-            for at in inserts
-                .into_iter()
-                .filter(|at| !self.outline.reads_its_target(*at))
-            {
+            let rows_due = count_cascading(tx, &child, &emptied).await?;
+            for (at, is_from_plain_copy) in inserts.into_iter().filter(|_| rows_due > 0) {
                 let restore = Restore {
                     drop: place,
                     child: child.clone(),
                     rows_kept,
                     rows_due,
-                    is_from_plain_copy: copies.contains(&at),
+                    is_from_plain_copy,
                 };
                 self.restores.expect(at, restore);
             }
         }
-        Ok(has_any && has_all)
+        Ok(())
     }
 
-    /// Returns whether the drop has to run with foreign keys off.
-    async fn prepare_drop<T: StepTransaction>(
+    /// If the step has renamed the table and replaces it, points its children to the replacement.
+    /// Returns true if so. SQLite would leave them without a parent table.
+    async fn redirect_if_renamed<T: StepTransaction>(
         &self,
         tx: &T,
         place: usize,
         table: &str,
-        is_restored: bool,
     ) -> Result<bool, T::Error> {
         let children = names(tx, CHILDREN, table).await?;
         match self.outline.replacement(place) {
-            Some(parent) if parent == table => Ok(!is_restored && !children.is_empty()),
-            Some(parent) => {
-                if !children.is_empty() {
-                    redirect_children(tx, table, parent).await?;
-                }
-                Ok(true)
+            Some(parent) if parent != table && !children.is_empty() => {
+                redirect_children(tx, table, parent).await.map(|()| true)
             }
             None if self.outline.is_taken_later(place, table)
                 && (children.iter()).any(|it| !self.outline.is_dropped_later(place, it)) =>
@@ -188,19 +170,9 @@ impl Rebuilds {
                      to that name. Use another temporary name"
                 )))
             }
-            None => Ok(false),
+            _ => Ok(false),
         }
     }
-}
-
-/// The tables that a deletion reaches by cascade, or by `any_action`.
-async fn descendants<T: StepTransaction>(
-    tx: &T,
-    table: &str,
-    any_action: bool,
-) -> Result<Vec<String>, T::Error> {
-    let parameters = vec![table.to_owned().into(), any_action.into()];
-    Ok(texts(tx.values(DESCENDANTS, parameters).await?))
 }
 
 /// The number of rows that have a cascading key to one of the `parents`.
@@ -294,15 +266,12 @@ async fn names<T: StepTransaction>(
     sql: &str,
     table: &str,
 ) -> Result<Vec<String>, T::Error> {
-    Ok(texts(tx.values(sql, vec![table.to_owned().into()]).await?))
-}
-
-fn texts(values: Vec<Value>) -> Vec<String> {
-    let texts = values.into_iter().filter_map(|value| match value {
-        Value::Text(text) => Some(text),
+    let values = tx.values(sql, vec![table.to_owned().into()]).await?;
+    let names = values.into_iter().filter_map(|value| match value {
+        Value::Text(name) => Some(name),
         _ => None,
     });
-    texts.collect()
+    Ok(names.collect())
 }
 
 async fn count<T: StepTransaction>(tx: &T, rows: &str) -> Result<i64, T::Error> {

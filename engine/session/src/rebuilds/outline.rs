@@ -11,15 +11,6 @@ use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 const SUMMARY_KEYWORDS: [&str; 3] = ["DISTINCT", "GROUP", "EXCEPT"];
 const AGGREGATES: [&str; 7] = ["count", "max", "min", "sum", "avg", "total", "group_concat"];
 
-/// How closely the rows that a statement writes must follow from those of another table.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Link {
-    /// It reads that table anywhere.
-    Mention,
-    /// It writes a row for each one that it takes from that table.
-    Copy,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Create {
@@ -103,25 +94,10 @@ impl Outline {
         self.0[place..].iter().any(|it| it.drops(name))
     }
 
-    /// Whether the statement at this place inserts into a table that it also reads.
-    pub(super) fn reads_its_target(&self, place: usize) -> bool {
-        let Statement {
-            action, sources, ..
-        } = &self.0[place];
-        // A temporary copy may have the name of its table.
-        matches!(action, Action::Insert(table)
-            if sources.contains(table) && self.0[place].origin.as_ref() != Some(table))
-    }
-
-    /// The inserts into `child` from a table that was filled from it before the drop of `parent` at
-    /// `place`. There are none once the step itself has removed all its rows.
-    pub(super) fn restores(
-        &self,
-        place: usize,
-        parent: &str,
-        child: &str,
-        link: Link,
-    ) -> Vec<usize> {
+    /// The inserts that may restore `child` after the drop of `parent` at `place`, each with
+    /// whether it reads a *plain copy*: a table that was filled from `child` alone before the drop.
+    /// There are none once the step itself has removed all its rows.
+    pub(super) fn restores(&self, place: usize, parent: &str, child: &str) -> Vec<(usize, bool)> {
         let mut restores = Vec::new();
         let mut copies = BTreeSet::new();
         // The tables that would have the child rows which survive the drop.
@@ -136,20 +112,22 @@ impl Outline {
             }
         }
         for (at, statement) in self.0.iter().enumerate() {
-            let reads_copy = statement.reads(&copies, link);
-            let reads_survivor = statement.reads(&survivors, Link::Mention);
+            let reads_copy = statement.copies_from(&copies);
+            let reads_survivor = (survivors.iter()).any(|name| statement.sources.contains(*name));
             // One that also reads other tables may save values of the old parent instead.
-            let saves_child = at < place
-                && statement.reads(&child_names, link)
-                && (link == Link::Mention || statement.reads_one_table());
+            let saves_child =
+                at < place && statement.copies_from(&child_names) && statement.reads_one_table();
+            let is_child = |name: &str| later_names.contains(name) && survivors.contains(name);
             match &statement.action {
-                Action::Insert(table)
-                    if at > place
-                        && reads_copy
-                        && later_names.contains(&**table)
-                        && survivors.contains(&**table) =>
-                {
-                    restores.push(at);
+                Action::Insert(table) if at > place && is_child(table) => {
+                    // One that looks at the child's rows does not count on their deletion.
+                    let reads_others = !statement.sources.is_empty()
+                        && !statement.sources.contains(table)
+                        && statement.origin.as_deref() != Some(parent);
+                    // A temporary copy may have the child's own name.
+                    if reads_others || reads_copy && statement.origin.as_ref() == Some(table) {
+                        restores.push((at, reads_copy));
+                    }
                 }
                 Action::Insert(table) | Action::Create { table, .. } => {
                     if reads_copy || saves_child {
@@ -195,12 +173,8 @@ impl Statement {
         matches!(&self.action, Action::Create { table, .. } if table == name)
     }
 
-    fn reads(&self, names: &BTreeSet<&str>, link: Link) -> bool {
-        let is_named = |source: &String| names.contains(source.as_str());
-        match link {
-            Link::Mention => self.sources.iter().any(is_named),
-            Link::Copy => self.origin.iter().any(is_named),
-        }
+    fn copies_from(&self, names: &BTreeSet<&str>) -> bool {
+        (self.origin.as_deref()).is_some_and(|origin| names.contains(origin))
     }
 
     fn reads_one_table(&self) -> bool {
@@ -280,11 +254,24 @@ fn origin_of(sql: &str) -> Option<String> {
         depth += i32::from(*word == "(") - i32::from(*word == ")");
         depth == 0
     });
-    let summarises = |(word, next): (&str, &str)| {
-        is_one_of(word, &SUMMARY_KEYWORDS) || next == "(" && is_one_of(word, &AGGREGATES)
-    };
     let (_, origin) = name_after(outermost, "FROM")?;
-    (!tokens(sql).zip(tokens(sql).skip(1)).any(summarises)).then_some(origin)
+    let words = Vec::from_iter(tokens(sql));
+    let summarises = (0..words.len()).any(|at| starts_summary(&words[at..]));
+    (!summarises).then_some(origin)
+}
+
+fn starts_summary(words: &[&str]) -> bool {
+    let [name, "(", arguments @ ..] = words else {
+        return is_one_of(words[0], &SUMMARY_KEYWORDS);
+    };
+    let mut depth = 0;
+    let first_end = arguments.iter().find(|word| {
+        depth += i32::from(**word == "(") - i32::from(**word == ")");
+        depth < 0 || depth == 0 && **word == ","
+    });
+    // With several arguments, these two are scalar functions.
+    let is_scalar = is_one_of(name, &["min", "max"]) && first_end == Some(&",");
+    is_one_of(name, &SUMMARY_KEYWORDS) || is_one_of(name, &AGGREGATES) && !is_scalar
 }
 
 fn name_of(token: &str) -> String {
@@ -349,70 +336,66 @@ mod tests {
     }
 
     #[test]
-    fn only_an_insert_from_an_earlier_copy_is_a_restore() {
+    fn an_insert_from_another_table_may_be_a_restore_while_the_child_has_its_rows() {
         let (save, restore) = (
             "CREATE TABLE b AS SELECT * FROM c;",
             "INSERT INTO c SELECT * FROM b;",
         );
-        let seed = "INSERT INTO c SELECT id FROM p;";
-        let replace = |name| format!("DROP TABLE {name}; ALTER TABLE b RENAME TO {name};");
         let rebuild_child = "CREATE TABLE n AS SELECT * FROM c; DROP TABLE c;
             ALTER TABLE n RENAME TO c;";
+        let (plain, other) = (Some(true), Some(false));
         for (before, after, expected) in [
-            (save, restore, true),
+            (save, restore, plain),
+            ("", restore, other),
             (
                 "INSERT INTO b SELECT c.* FROM p JOIN main.c;",
                 restore,
-                true,
-            ),
-            (
-                "WITH w AS (SELECT * FROM p, c) INSERT INTO b SELECT * FROM w;",
-                restore,
-                true,
+                other,
             ),
             (
                 &format!("{save} ALTER TABLE b RENAME TO d;"),
                 "REPLACE INTO c SELECT * FROM d",
-                true,
+                plain,
             ),
-            (save, &format!("{rebuild_child} {restore}"), true),
-            (save, &format!("DELETE FROM c; {restore}"), false),
-            (
-                save,
-                &format!("DROP TABLE c; CREATE TABLE c (a); {restore}"),
-                false,
-            ),
-            (save, &format!("DELETE FROM c WHERE a; {restore}"), true),
-            (
-                "INSERT INTO b SELECT * FROM (SELECT 1), (c);",
-                restore,
-                true,
-            ),
+            (save, &format!("{rebuild_child} {restore}"), plain),
+            (save, &format!("DELETE FROM c WHERE a; {restore}"), plain),
             (
                 save,
                 "ALTER TABLE c RENAME TO d; INSERT INTO d SELECT * FROM b",
-                true,
+                plain,
             ),
             (
                 "CREATE TABLE b AS SELECT * FROM d; ALTER TABLE d RENAME TO c;",
                 restore,
-                true,
+                plain,
             ),
             (
                 "CREATE TEMP TABLE c AS SELECT * FROM c;",
                 "INSERT INTO main.c SELECT * FROM c",
-                true,
+                plain,
             ),
-            (save, seed, false),
-            (save, &format!("ALTER TABLE b RENAME TO p; {seed}"), false),
-            (save, &format!("{} {seed}", replace("c")), false),
-            ("", &format!("{save} {restore}"), false),
-            ("CREATE TABLE b (id REFERENCES c);", restore, false),
-            ("INSERT INTO b SELECT a, c, d.c FROM d;", restore, false),
+            (save, &format!("DELETE FROM c; {restore}"), None),
+            (
+                save,
+                &format!("DROP TABLE c; CREATE TABLE c (a); {restore}"),
+                None,
+            ),
+            (save, "INSERT INTO c SELECT id FROM p", None),
+            (save, "INSERT INTO c VALUES (1)", None),
+            (
+                save,
+                "INSERT INTO c SELECT * FROM b WHERE a NOT IN (SELECT a FROM c)",
+                None,
+            ),
+            (
+                save,
+                "INSERT INTO d SELECT * FROM c; INSERT INTO d SELECT * FROM b",
+                None,
+            ),
         ] {
             let (outline, place) = outline(&format!("{before} DROP TABLE p; {after}"));
-            let found = outline.restores(place, "p", "c", Link::Mention);
-            assert_eq!(!found.is_empty(), expected, "{before} {after}");
+            let found = outline.restores(place, "p", "c").pop();
+            assert_eq!(found.map(|it| it.1), expected, "{before} {after}");
         }
     }
 
@@ -432,6 +415,8 @@ mod tests {
             ),
             ("* FROM c", "DISTINCT a FROM b", false),
             ("coalesce(max(id), 0) FROM c", "* FROM b, p", false),
+            ("min(abs(a), 1) FROM c", "* FROM b", true),
+            ("min(ifnull(a, 1)) FROM c", "* FROM b", false),
             ("* FROM c JOIN p", "* FROM b", false),
             (
                 "id FROM p WHERE id NOT IN (SELECT a FROM c)",
@@ -443,8 +428,8 @@ mod tests {
                 "CREATE TABLE b AS SELECT {saved}; DROP TABLE p; INSERT INTO c SELECT {restored}"
             );
             let (outline, place) = outline(&sql);
-            let found = outline.restores(place, "p", "c", Link::Copy);
-            assert_eq!(!found.is_empty(), expected, "{sql}");
+            let found = outline.restores(place, "p", "c");
+            assert_eq!(found.iter().any(|it| it.1), expected, "{sql}");
         }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The text of a step cannot prove that it is a restore, so no kept row is ever deleted for it. The
 //! insert is tried on the emptied table, and rolled back. If that brings only rows which the table
-//! already has, the insert is skipped. Otherwise it adds to them, unless it takes its rows from a
-//! plain copy of them. Then either result could be wrong, and the step's author has to decide.
+//! already has, the insert is skipped. Otherwise it adds to them, unless it brings a whole plain
+//! copy of them. Then either result could be wrong, and the step's author has to decide.
 
 use std::collections::BTreeMap;
 
@@ -87,24 +87,27 @@ impl Restores {
             return tx.run_statement().await;
         }
         // Foreign keys are off, so that a REPLACE of kept rows does not delete their children.
-        let attempt = attempt(tx, table, rows, restore.is_from_plain_copy);
+        let attempt = attempt(tx, table, rows, restore);
         let outcome = match without_foreign_keys(tx, attempt).await? {
             Some(outcome) => outcome,
             None => tx.run_statement().await.map(|()| Outcome::Ran)?,
         };
         self.0.entry(place).and_modify(|it| it.1 = Some(outcome));
-        let mut rows_back = 0;
+        let (mut rows_back, mut is_last) = (0, true);
         for (_, outcome) in self.0.values().filter(|(it, _)| it.child == child) {
             match outcome {
                 Some(Outcome::Skipped(rows)) => rows_back += rows,
                 Some(Outcome::Ran) => {}
-                None => return Ok(()),
+                None => is_last = false,
             }
         }
-        match rows_back > 0 && rows_back < rows_due {
-            true => Err(unclear::<T>(table, "some would be missing")),
-            false => Ok(()),
+        if rows_back >= rows_due {
+            // The table now has the same rows as in SQLite.
+            self.forget(&child);
+        } else if is_last && rows_back > 0 {
+            return Err(unclear::<T>(table, "some would be missing"));
         }
+        Ok(())
     }
 }
 
@@ -113,16 +116,23 @@ async fn attempt<T: StepTransaction>(
     tx: &T,
     table: &str,
     rows: i64,
-    is_from_plain_copy: bool,
+    restore: &Restore,
 ) -> Result<Option<Outcome>, T::Error> {
     let undo = format!("ROLLBACK TO {SAVEPOINT}");
     execute(tx, &format!("SAVEPOINT {SAVEPOINT}")).await?;
     let inserted = tx.run_statement().await;
-    let outcome = if inserted.is_ok() && count(tx, &in_main(table)).await? <= rows {
+    let added = match inserted {
+        Ok(()) => Some(count(tx, &in_main(table)).await? - rows),
+        Err(_) => None,
+    };
+    let is_partial = added.is_some_and(|added| added < restore.rows_due);
+    let outcome = if added.is_some_and(|added| added <= 0) {
         Ok(Some(Outcome::Ran))
     } else if let Err(error) = execute(tx, &undo).await {
         // The insert's error has ended the transaction.
         return inserted.and(Err(error));
+    } else if is_partial && !restore.is_from_plain_copy {
+        Ok(None)
     } else if has_triggers(tx, table).await? {
         Err("that might fire its triggers")
     } else {
@@ -131,7 +141,7 @@ async fn attempt<T: StepTransaction>(
         (kept.map(|rows| Some(Outcome::Skipped(rows)))).ok_or("some would be changed")
     };
     execute(tx, &format!("RELEASE {SAVEPOINT}")).await?;
-    outcome.or_else(|problem| match is_from_plain_copy {
+    outcome.or_else(|problem| match restore.is_from_plain_copy && !is_partial {
         true => Err(unclear::<T>(table, problem)),
         false => Ok(None),
     })
@@ -170,6 +180,6 @@ fn unclear<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
     T::rejection(format!(
         "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
          a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
-         replace them, first delete them from {table}"
+         replace them, first delete them from {table} with foreign keys off"
     ))
 }

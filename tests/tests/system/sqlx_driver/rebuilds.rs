@@ -5,29 +5,11 @@ use ringlite_sqlx::{RingliteConnectOptions, RinglitePool};
 use super::migration_runs::{NO_TRANSACTION, REBUILD, TABLES, count, migrator};
 use super::{block_on, single};
 
-#[test]
-fn a_rebuild_keeps_child_rows_without_the_pragma_of_an_earlier_run() {
-    let empty = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);";
-    let copy_back = format!(
-        "CREATE TABLE copy AS SELECT * FROM parent; {empty} INSERT INTO parent SELECT * FROM copy"
-    );
-    let off = format!("{NO_TRANSACTION} PRAGMA foreign_keys = OFF");
-    block_on(async {
-        for (sql, children) in [(REBUILD, 1), (&copy_back, 1), (empty, 0)] {
-            for start in ["", NO_TRANSACTION] {
-                let options = RingliteConnectOptions::new().foreign_keys(true);
-                let pool = RinglitePool::connect_with(options).await.unwrap();
-                let migrator = migrator(&[TABLES, &off, &format!("{start}{sql}")]);
-                migrator.run_to(2, &pool).await.unwrap();
-                migrator.run(&pool).await.unwrap();
-                assert_eq!(count(&pool, "child").await, children, "{start}{sql}");
-            }
-        }
-    });
-}
+const OFF: &str = "PRAGMA foreign_keys = OFF";
 
-/// Runs the steps with sqlx, with and without a transaction and `foreign_keys(true)`, and with
-/// `Database::migrate`. All must agree on the error, or else on the rows of `child` and `other`.
+/// Runs the step with sqlx and with `Database::migrate`. With sqlx it also runs with
+/// `foreign_keys(true)` and without a transaction, where it needs an earlier step's PRAGMA to keep
+/// child rows. All must agree on the error, or else on the rows of `child` and `other`.
 fn children_after(step: &str) -> Result<(i64, i64), String> {
     let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
         INSERT INTO other VALUES (1);";
@@ -46,7 +28,8 @@ fn children_after(step: &str) -> Result<(i64, i64), String> {
             };
             let pool = RinglitePool::connect_with(options).await.unwrap();
             let step = format!("{}{step}", if way == 2 { NO_TRANSACTION } else { "" });
-            let steps = [TABLES, other, &step];
+            let earlier = ["", OFF, OFF, ""][way];
+            let steps = [TABLES, other, earlier, &step];
             match way {
                 3 => (database.migrate_async(&steps).await)
                     .map(drop)
@@ -65,7 +48,7 @@ fn children_after(step: &str) -> Result<(i64, i64), String> {
 }
 
 #[test]
-fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on() {
+fn every_form_of_a_rebuild_keeps_child_rows() {
     let create = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);";
     for rebuild in [
         REBUILD,
@@ -73,8 +56,7 @@ fn every_form_of_a_rebuild_keeps_child_rows_after_foreign_keys_are_switched_on()
         "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
         &format!("ALTER TABLE parent RENAME TO old; {create} DROP TABLE old"),
     ] {
-        let step = format!("PRAGMA foreign_keys = ON; {rebuild}");
-        assert_eq!(children_after(&step), Ok((1, 1)), "{step}");
+        assert_eq!(children_after(rebuild), Ok((1, 1)), "{rebuild}");
     }
 }
 
@@ -125,6 +107,7 @@ fn a_rebuild_that_restores_its_child_rows_neither_duplicates_nor_loses_any() {
         ALTER TABLE copy RENAME TO child;";
     for (step, children) in [
         (format!("{save} {REBUILD} {restore}"), 1),
+        (format!("{save} {REBUILD} {restore}; {restore}"), 2),
         (
             format!("INSERT INTO child VALUES (NULL); {save} {REBUILD} {restore} WHERE id"),
             2,
@@ -246,8 +229,8 @@ fn an_insert_that_is_no_restore_adds_to_the_child_rows_as_in_version_0_3() {
         ),
         (
             format!(
-                "{save} {rebuild} INSERT INTO other SELECT * FROM child;
-                 INSERT INTO other SELECT * FROM saved"
+                "{save} {rebuild} CREATE TABLE log AS SELECT * FROM child;
+                 INSERT INTO log SELECT * FROM saved; INSERT INTO other SELECT NULL FROM log"
             ),
             (1, 3),
         ),
@@ -274,6 +257,8 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
         run(format!("INSERT OR IGNORE {restore} WHERE n = 1")),
         Ok((3, 1))
     );
+    let derived = "INSERT INTO child SELECT 4, a, b FROM saved WHERE n = 1".to_owned();
+    assert_eq!(run(derived), Ok((4, 1)));
     let changed = "INTO child SELECT n, a, NULL FROM saved";
     let replaced = format!("REPLACE {changed}; DELETE FROM second");
     assert_eq!(run(replaced), Ok((3, 1)));
@@ -291,22 +276,38 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
 }
 
 #[test]
-fn a_step_that_switches_foreign_keys_on_and_restores_all_children_may_change_them() {
-    let unrelated = "CREATE TABLE u (n); DROP TABLE u; CREATE TABLE u AS SELECT 1;";
-    let restore = "INSERT INTO child SELECT id + 1 FROM saved;";
-    for copy in ["child", "child JOIN parent USING (id)"] {
-        let step = format!(
-            "PRAGMA foreign_keys = ON; {unrelated} CREATE TABLE saved AS SELECT * FROM {copy};
-             {REBUILD} INSERT INTO parent VALUES (2); INSERT INTO child VALUES (2);
-             {restore} {restore}"
-        );
+fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3() {
+    let save = "CREATE TABLE saved AS SELECT * FROM child;";
+    let restore = "INSERT INTO child SELECT * FROM saved;";
+    let reseed = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);
+        INSERT INTO parent VALUES (1)";
+    for (steps, children) in [
+        ([save, REBUILD, restore], 1),
+        (
+            ["", &format!("{save} {REBUILD} {restore} {restore}"), ""],
+            2,
+        ),
+        (["", reseed, ""], 0),
+    ] {
         block_on(async {
-            let pool = single(":memory:").await;
-            migrator(&[TABLES, &step]).run(&pool).await.unwrap();
-            assert_eq!(count(&pool, "child").await, 3);
-            assert_eq!(count(&pool, "child WHERE id = 2").await, 3);
+            let options = RingliteConnectOptions::new().foreign_keys(true);
+            let pool = RinglitePool::connect_with(options).await.unwrap();
+            let steps = [&[TABLES], &steps[..]].concat();
+            migrator(&steps).run(&pool).await.unwrap();
+            assert_eq!(count(&pool, "child").await, children, "{steps:?}");
         });
     }
+}
+
+#[test]
+fn a_restore_from_the_copy_of_an_earlier_step_adds_no_rows() {
+    let save = "CREATE TABLE saved AS SELECT * FROM child";
+    let step = format!("{REBUILD} INSERT INTO child SELECT * FROM saved");
+    block_on(async {
+        let pool = single(":memory:").await;
+        migrator(&[TABLES, save, &step]).run(&pool).await.unwrap();
+        assert_eq!(count(&pool, "child").await, 1);
+    });
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub(super) const RETRY_TICKS: u64 = 10;
 const LOST_FILE_RETRY_TICKS: u64 = 100;
 /// The most checkpoints in a round.
 const ROUND_MAX: usize = 64;
+/// The log is compacted once this many terms are no longer needed, however small they are.
+const TERMS_MAX: u64 = 4;
 
 /// The progress of checkpoints.
 #[derive(Debug, Default)]
@@ -369,11 +371,15 @@ impl Databases {
                 .config
                 .checkpoint_bytes
                 .min(context.log_budget_bytes() / 2),
-            // Each restart begins a segment, so a few bytes can hold several of them.
             false => 0,
         };
+        // Each restart begins a segment, so a few bytes can hold several of them. A node that
+        // restarts without any write adds only the entry of a new term.
+        let term_at = |index| context.raft.entry_id(index).map_or(0, |id| id.term.0);
         let is_worth_it = |base, window: &LogWindow| {
-            base > current && log_bytes.saturating_sub(window.bytes_after(base)) >= gain_bytes_min
+            let gain_bytes = log_bytes.saturating_sub(window.bytes_after(base));
+            let gain_terms = term_at(base).saturating_sub(term_at(current));
+            base > current && (gain_bytes >= gain_bytes_min || gain_terms >= TERMS_MAX)
         };
         let needed = self.needed_by_others(context, inputs);
         is_worth_it(needed, &context.log_window) && {

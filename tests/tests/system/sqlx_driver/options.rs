@@ -172,3 +172,26 @@ fn a_pool_replaces_a_connection_that_has_lost_its_session() {
         assert_eq!(numbers(&pool).await, [1]);
     });
 }
+
+#[test]
+fn connections_that_each_restart_their_node_do_not_grow_its_log() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let url = format!("ringlite:///app?directory={}", directory.path().display());
+    let options: RingliteConnectOptions = url.parse().unwrap();
+    block_on(async {
+        for start in 0..20 {
+            let mut connection = options.connect().await.unwrap();
+            let sql = if start == 0 {
+                "CREATE TABLE t (n)"
+            } else {
+                "SELECT * FROM t"
+            };
+            connection.execute(sql).await.unwrap();
+            connection.close().await.unwrap();
+        }
+    });
+    let segments = std::fs::read_dir(directory.path().join("shard-0/log"))
+        .unwrap()
+        .count();
+    assert!(segments <= 12, "{segments}");
+}

@@ -255,6 +255,10 @@ where
 /// with a single node can disable the span's target.
 pub(super) fn span_of(identity: &Identity, data: &Path) -> Span {
     match identity.node {
+        // Without a subscriber, tracing would pass the span to the `log` crate as an error.
+        _ if !tracing::span_enabled!(target: "ringlite::node", tracing::Level::ERROR) => {
+            Span::none()
+        }
         // It gets its id when it joins a cluster.
         0 => tracing::error_span!(target: "ringlite::node", "node", data = %data.display()),
         id => tracing::error_span!(target: "ringlite::node", "node", id),

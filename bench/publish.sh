@@ -16,4 +16,6 @@ run=docs/benchmarks
   --steal-max 100 --json $run/tails.json
 "$bench" links --only indexed/32,indexed/1@100Mbit,update-many/1@100Mbit --seconds 4 \
   --repetitions 3 --json $run/links.json
+"$bench" --delay 1000 --systems ringlite,ringlite-http,dqlite,rqlite,etcd --only /3/ \
+  --workloads insert-100,read --connections 1,64 --seconds 3 --repetitions 3 --json $run/delay.json
 "$bench" publish

@@ -1,6 +1,6 @@
 //! Ringlite's ratios to other systems: the headlines, their chart, and the cases that it loses.
 
-use super::figure::{Figure, number, range, table};
+use super::figure::{DASH, Figure, number, range, table};
 use super::run::Metric::{
     self, DiskBytes, Failover, Memory, NetworkBytes, P50, P99, P999, Throughput,
 };
@@ -19,10 +19,10 @@ pub(super) struct Rival {
     workload: &'static str,
 }
 
-const HTTP: &str = "ringlite-http/3/http";
+pub(super) const HTTP: &str = "ringlite-http/3/http";
 pub(super) const TCP: &str = "ringlite/3/tcp";
 
-pub(super) const RIVALS: [Rival; 5] = [
+const RIVALS: [Rival; 5] = [
     Rival {
         name: "rqlite",
         interface: "HTTP",
@@ -60,11 +60,16 @@ pub(super) const RIVALS: [Rival; 5] = [
     },
 ];
 
+/// Those that the run has measured.
+pub(super) fn rivals(run: &PublishedRun) -> impl Iterator<Item = &'static Rival> {
+    RIVALS.iter().filter(|rival| run.has_system(rival.name))
+}
+
 /// A smaller disadvantage is within the noise.
 const LOSS_BELOW: f64 = 0.95;
 
 /// The loads and metrics that are searched for losses.
-const LOADS: [(&str, &str, &[Metric]); 10] = [
+const LOADS: &[(&str, &str, &[Metric])] = &[
     (
         "indexed/1",
         "indexed inserts, one client",
@@ -82,6 +87,32 @@ const LOADS: [(&str, &str, &[Metric]); 10] = [
         &[Throughput, P99, DiskBytes],
     ),
     ("new-order/64", "new-order, 64 clients", &[Throughput]),
+    ("tpcc/1", "TPC-C-derived, one terminal", &[Throughput, P99]),
+    (
+        "tpcc/8",
+        "TPC-C-derived, eight terminals",
+        &[Throughput, P99],
+    ),
+    ("ycsb-a/64", "YCSB A", &[Throughput, P99]),
+    ("ycsb-b/64", "YCSB B", &[Throughput]),
+    ("ycsb-c/64", "YCSB C", &[Throughput]),
+    ("ycsb-f/64", "YCSB F", &[Throughput]),
+    (
+        "insert-100/1+1000us",
+        "appends, one client, 1 ms of delay",
+        &[P50, P99],
+    ),
+    (
+        "insert-100/64+1000us",
+        "appends, 64 clients, 1 ms of delay",
+        &[Throughput],
+    ),
+    ("read/1+1000us", "reads, one client, 1 ms of delay", &[P50]),
+    (
+        "read/64+1000us",
+        "reads, 64 clients, 1 ms of delay",
+        &[Throughput],
+    ),
     ("read/1", "reads, one client", &[P50]),
     ("read/64", "reads, 64 clients", &[Throughput]),
     ("kill-leader/0", "leader killed", &[Failover]),
@@ -139,7 +170,7 @@ impl Rival {
 /// Ringlite's advantage over each rival, and its own figures.
 pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
     let mut rows = Vec::new();
-    for rival in &RIVALS {
+    for rival in rivals(run) {
         let mut row = vec![rival.title(run)?];
         let inserts = [(64, Throughput), (1, P50), (1, P99)]
             .map(|(clients, metric)| rival.inserts(run, clients, metric));
@@ -150,7 +181,7 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
         for outage in ["kill-leader/0", "freeze-leader/0"] {
             row.push(match rival.figures(run, outage, Failover) {
                 Some([own, other]) => advantage(&own, &other)?,
-                None => "\u{2013}".to_owned(),
+                None => DASH.to_owned(),
             });
         }
         rows.push(row);
@@ -178,6 +209,35 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
     ))
 }
 
+/// Ringlite's advantage in the workloads of others, over each rival that can run one of them.
+pub(super) fn suites(run: &PublishedRun) -> Result<String, String> {
+    let mut rows = Vec::new();
+    for rival in rivals(run) {
+        let mut row = vec![rival.title(run)?.replace(", no indexes", "")];
+        for load in ["tpcc/8", "ycsb-a/64", "ycsb-b/64", "ycsb-c/64", "ycsb-f/64"] {
+            let other = run.fastest_like(&format!("{}/{load}", rival.other));
+            let Some(other) = run.find(&other, Throughput) else {
+                row.push(DASH.to_owned());
+                continue;
+            };
+            let own = run.figure(&format!("{}/{load}", rival.own), Throughput)?;
+            row.push(advantage(&own, &other)?);
+        }
+        if row[1..].iter().any(|cell| cell != DASH) {
+            rows.push(row);
+        }
+    }
+    let header = [
+        "Ringlite's advantage over",
+        "TPC-C-derived",
+        "YCSB A",
+        "B",
+        "C",
+        "F",
+    ];
+    Ok(table(&header, &rows))
+}
+
 fn advantage(own: &Figure, other: &Figure) -> Result<String, String> {
     let advantage = own.advantage_over(other)?;
     let (median, range) = (number(advantage.median), range(advantage));
@@ -186,7 +246,7 @@ fn advantage(own: &Figure, other: &Figure) -> Result<String, String> {
 
 /// The throughput and the tail latency of indexed inserts, as an SVG.
 pub(super) fn chart(run: &PublishedRun) -> Result<String, String> {
-    let rivals = || RIVALS.iter().filter(|rival| rival.workload == "indexed");
+    let rivals = || rivals(run).filter(|rival| rival.workload == "indexed");
     let mut panels = Vec::new();
     for (title, clients, metric) in [
         ("Throughput, 64 clients", 64, Throughput),
@@ -223,7 +283,7 @@ pub(super) fn chart(run: &PublishedRun) -> Result<String, String> {
 /// Every published comparison in which Ringlite is worse.
 pub(super) fn losses(run: &PublishedRun) -> Result<String, String> {
     let mut rows = Vec::new();
-    for rival in &RIVALS {
+    for rival in rivals(run) {
         for (what, [own, other]) in all_comparisons(run, rival) {
             let advantage = own.advantage_over(&other)?;
             if advantage.median < LOSS_BELOW {
@@ -253,7 +313,7 @@ pub(super) fn losses(run: &PublishedRun) -> Result<String, String> {
 fn all_comparisons(run: &PublishedRun, rival: &Rival) -> Vec<(String, [Figure; 2])> {
     let links = LINK_CASES.map(|(load, what)| (load, what, &[Throughput, NetworkBytes][..]));
     let mut all = Vec::new();
-    for (load, what, metrics) in LOADS.into_iter().chain(links) {
+    for (load, what, metrics) in LOADS.iter().copied().chain(links) {
         // `links` calls Ringlite over HTTP `ringlite`.
         let rival = Rival {
             own: if load.contains('@') {

@@ -3,6 +3,9 @@
 use crate::html::grouped;
 use crate::summary::{Series, Spread};
 
+/// The cell for a figure that the run does not have.
+pub(super) const DASH: &str = "\u{2013}";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     PerSecond,

@@ -59,11 +59,15 @@ fn generate(root: &Path) -> Result<Vec<(String, String)>, String> {
 fn part(run: &PublishedRun, name: &str) -> Result<String, String> {
     match name {
         "headlines" => comparisons::headlines(run),
+        "suites" => comparisons::suites(run),
         "losses" => comparisons::losses(run),
         "method" => tables::method(run),
         "indexed" => tables::inserts(run, "indexed"),
         "appends" => tables::inserts(run, "insert-100"),
         "reads" => tables::reads(run),
+        "tpcc" => tables::tpcc(run),
+        "ycsb" => tables::ycsb(run),
+        "delay" => tables::delay(run),
         "failover" => tables::failover(run),
         "tails" => tables::tails(run),
         "links" => tables::links(run),

@@ -1,4 +1,4 @@
-//! The three files that `bench/publish.sh` stores, and the lookup of their figures.
+//! The files that `bench/publish.sh` stores, and the lookup of their figures.
 
 use std::path::Path;
 
@@ -12,6 +12,9 @@ use crate::summary::{Series, Summary};
 use crate::tails::{Figures, Record};
 
 pub(super) const DIRECTORY: &str = "docs/benchmarks";
+/// The one system that a run may lack, since no distribution packages it. Its rows are left out.
+const OPTIONAL_SYSTEM: &str = "rqlite";
+const DELAY_PART: &str = "delay.json";
 
 /// What is read from a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +72,7 @@ pub(super) struct PublishedRun {
     pub(super) full: Vec<Summary>,
     pub(super) links_about: About,
     pub(super) links: Vec<Summary>,
+    delayed: Vec<Summary>,
     tails: Vec<Record>,
 }
 
@@ -78,7 +82,12 @@ impl PublishedRun {
         let full = read_part::<Measure>(root, "run.json")?;
         let links = read_part::<Measure>(root, "links.json")?;
         let tails = read_part::<Record>(root, "tails.json")?;
-        for other in [&links.about, &tails.about] {
+        let has_delay = root.join(DIRECTORY).join(DELAY_PART).exists();
+        let delayed = has_delay
+            .then(|| read_part::<Measure>(root, DELAY_PART))
+            .transpose()?;
+        let others = [&links.about, &tails.about].into_iter();
+        for other in others.chain(delayed.iter().map(|it| &it.about)) {
             if (&other.commit, &other.machine) != (&full.about.commit, &full.about.machine) {
                 return Err(remeasure(
                     "its parts differ in their commit or their machine",
@@ -90,6 +99,7 @@ impl PublishedRun {
             full: Summary::of_all(&full.measures),
             links_about: links.about,
             links: Summary::of_all(&links.measures),
+            delayed: delayed.map_or_else(Vec::new, |it| Summary::of_all(&it.measures)),
             tails: tails.measures,
         };
         let version = run.version("ringlite")?;
@@ -109,28 +119,45 @@ impl PublishedRun {
         number.ok_or_else(|| remeasure(&format!("it has no version of {system}")))
     }
 
-    /// A measurement of `--full` or `links`, by its name.
+    /// Whether the system was installed.
+    pub(super) fn has_system(&self, system: &str) -> bool {
+        self.about.missing.iter().all(|it| it.system != system)
+    }
+
+    fn summaries(&self) -> impl Iterator<Item = &Summary> {
+        self.full.iter().chain(&self.links).chain(&self.delayed)
+    }
+
+    /// A measurement of any part but `tails`, by its name.
     pub(super) fn summary(&self, name: &str) -> Option<&Summary> {
-        Summary::named(&self.full, name).or_else(|| Summary::named(&self.links, name))
+        self.summaries().find(|it| it.subject.name() == name)
     }
 
     /// The name of this measurement. If many of its attempts failed, as they do in a system that
     /// rejects concurrent writers, it is that of the system's fastest number of clients.
     pub(super) fn best_instead_of(&self, name: &str) -> String {
-        let Some(failing) = self.summary(name).filter(|summary| summary.is_failing()) else {
-            return name.to_owned();
-        };
-        let alternatives = self.full.iter().filter(|summary| {
-            let connections = failing.subject.connections;
-            failing.subject
-                == Subject {
-                    connections,
-                    ..summary.subject.clone()
-                }
+        match self.summary(name).is_some_and(Summary::is_failing) {
+            true => self.fastest_like(name),
+            false => name.to_owned(),
+        }
+    }
+
+    /// The name of the same measurement with the number of clients that has the highest rate.
+    pub(super) fn fastest_like(&self, name: &str) -> String {
+        let like = self.summary(name).map(|it| &it.subject);
+        let alternatives = self.summaries().filter(|summary| {
+            like.is_some_and(|like| {
+                let connections = like.connections;
+                *like
+                    == Subject {
+                        connections,
+                        ..summary.subject.clone()
+                    }
+            })
         });
         let rate = |summary: &Summary| summary.median(|measure| measure.rate);
         let best = alternatives.max_by(|a, b| rate(a).total_cmp(&rate(b)));
-        best.unwrap_or(failing).subject.name()
+        best.map_or_else(|| name.to_owned(), |best| best.subject.name())
     }
 
     /// `None` without the measurement, or without enough requests for the quantile.
@@ -167,7 +194,12 @@ fn read_part<M: DeserializeOwned>(root: &Path, name: &str) -> Result<StoredRun<M
     let part = part.map_err(|error| error.to_string())?;
     let commit = part.about.commit.as_deref().unwrap_or("unknown");
     let is_commit = commit.chars().all(|digit| digit.is_ascii_hexdigit());
-    let mut problems = (part.about.missing.iter().map(|it| it.why.clone()))
+    let missing = part
+        .about
+        .missing
+        .iter()
+        .filter(|it| it.system != OPTIONAL_SYSTEM);
+    let mut problems = (missing.map(|it| it.why.clone()))
         .chain(part.failed.iter().map(|it| format!("{} failed", it.failed)))
         .chain(part.about.warning.clone())
         .chain((!is_commit).then(|| format!("its commit is {commit}")));

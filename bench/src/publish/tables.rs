@@ -1,7 +1,7 @@
 //! The tables of absolute figures.
 
-use super::comparisons::{RIVALS, TCP};
-use super::figure::{Figure, number, range, table};
+use super::comparisons::{HTTP, TCP, rivals};
+use super::figure::{DASH, Figure, number, range, table};
 use super::run::Metric::{
     self, DiskBytes, Failover, Memory, NetworkBytes, P50, P99, P999, Throughput,
 };
@@ -69,6 +69,7 @@ pub(super) fn method(run: &PublishedRun) -> Result<String, String> {
             .iter()
             .map(|(name, value)| row(name, value.clone())),
     );
+    rows.extend((about.missing.iter()).map(|it| row("not measured", it.system.clone())));
     for (title, name) in [
         ("durable write of 8 KiB", "disk/0/io_uring/write-8192/1"),
         (
@@ -92,7 +93,7 @@ pub(super) fn inserts(run: &PublishedRun, workload: &str) -> Result<String, Stri
         ("p99", &many, P99),
         ("disk writes per commit", &many, DiskBytes),
     ];
-    by_system(run, &compared_systems(), &columns)
+    by_system(run, &compared_systems(run), &columns)
 }
 
 /// Reads, and the transactions of several statements.
@@ -102,9 +103,42 @@ pub(super) fn reads(run: &PublishedRun) -> Result<String, String> {
         ("reads, 64 clients", "read/64", Throughput),
         ("new-order, 64 clients", "new-order/64", Throughput),
     ];
-    let mut systems = compared_systems();
+    let mut systems = compared_systems(run);
     systems.extend(["ringlite-lease/3/tcp", "ringlite-lease/3/embedded"]);
     by_system(run, &systems, &columns)
+}
+
+pub(super) fn tpcc(run: &PublishedRun) -> Result<String, String> {
+    let columns = [
+        ("one terminal: new orders", "tpcc/1", Throughput),
+        ("p99", "tpcc/1", P99),
+        ("eight terminals: new orders", "tpcc/8", Throughput),
+        ("p99", "tpcc/8", P99),
+    ];
+    by_system(run, &compared_systems(run), &columns)
+}
+
+pub(super) fn ycsb(run: &PublishedRun) -> Result<String, String> {
+    let columns = [
+        ("A", "ycsb-a/64", Throughput),
+        ("p99 of A", "ycsb-a/64", P99),
+        ("B", "ycsb-b/64", Throughput),
+        ("C", "ycsb-c/64", Throughput),
+        ("F", "ycsb-f/64", Throughput),
+    ];
+    by_system(run, &compared_systems(run), &columns)
+}
+
+/// With 1 ms of delay between the nodes.
+pub(super) fn delay(run: &PublishedRun) -> Result<String, String> {
+    let columns = [
+        ("appends, one client: p50", "insert-100/1+1000us", P50),
+        ("p99", "insert-100/1+1000us", P99),
+        ("64 clients", "insert-100/64+1000us", Throughput),
+        ("reads, one client: p50", "read/1+1000us", P50),
+        ("64 clients", "read/64+1000us", Throughput),
+    ];
+    by_system(run, &compared_systems(run), &columns)
 }
 
 pub(super) fn failover(run: &PublishedRun) -> Result<String, String> {
@@ -117,13 +151,13 @@ pub(super) fn failover(run: &PublishedRun) -> Result<String, String> {
         ("from SIGSTOP", "freeze-leader/0", Failover),
         ("memory of an idle node", "idle/0", Memory),
     ];
-    by_system(run, &compared_systems(), &columns)
+    by_system(run, &compared_systems(run), &columns)
 }
 
 /// Each form of Ringlite, followed by the systems that it is compared with.
-fn compared_systems() -> Vec<&'static str> {
-    let mut systems = Vec::new();
-    for rival in &RIVALS {
+fn compared_systems(run: &PublishedRun) -> Vec<&'static str> {
+    let mut systems = vec![HTTP];
+    for rival in rivals(run) {
         match systems.iter().position(|system| *system == rival.own) {
             Some(own) => systems.insert(own + 1, rival.other),
             None => systems.extend([rival.own, rival.other]),
@@ -161,7 +195,7 @@ fn by_system(
 /// has the best rate with any number of clients.
 fn cell(run: &PublishedRun, name: &str, metric: Metric) -> String {
     let Some(figure) = run.find(name, metric) else {
-        return "\u{2013}".to_owned();
+        return DASH.to_owned();
     };
     match (
         metric,
@@ -197,7 +231,7 @@ pub(super) fn tails(run: &PublishedRun) -> Result<String, String> {
         ] {
             let runs = run.tail_runs(system, situation);
             // etcd has neither SQL nor the endpoint for backups.
-            if runs.is_empty() && system == "etcd" {
+            if runs.is_empty() && system == "etcd" || !run.has_system(system) {
                 continue;
             }
             let name = match runs.iter().map(|it| it.figures.errors).sum::<u64>() {
@@ -223,11 +257,22 @@ pub(super) fn tails(run: &PublishedRun) -> Result<String, String> {
 }
 
 pub(super) fn links(run: &PublishedRun) -> Result<String, String> {
+    let mut systems = vec!["ringlite"];
+    let mut header = vec![
+        "load",
+        "commits: Ringlite",
+        "network per commit and follower: Ringlite",
+    ];
+    if run.has_system("rqlite") {
+        systems.push("rqlite");
+        header.insert(2, "rqlite");
+        header.push("rqlite");
+    }
     let mut rows = Vec::new();
     for (case, title) in LINK_CASES {
         let mut row = vec![title.to_owned()];
         for metric in [Throughput, NetworkBytes] {
-            for system in ["ringlite", "rqlite"] {
+            for system in &systems {
                 row.push(
                     run.figure(&format!("{system}/3/http/{case}"), metric)?
                         .text(),
@@ -236,13 +281,6 @@ pub(super) fn links(run: &PublishedRun) -> Result<String, String> {
         }
         rows.push(row);
     }
-    let header = [
-        "load",
-        "commits: Ringlite",
-        "rqlite",
-        "network per commit and follower: Ringlite",
-        "rqlite",
-    ];
     Ok(table(&header, &rows))
 }
 

@@ -17,6 +17,7 @@ use ringlite_runtime::lock;
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
+use tracing::subscriber::NoSubscriber;
 
 use super::certificate_checks;
 use super::error::{NodeError, settings, stopped};
@@ -254,11 +255,11 @@ where
 /// The span that identifies the node in each log line, since an application may run several. One
 /// with a single node can disable the span's target.
 pub(super) fn span_of(identity: &Identity, data: &Path) -> Span {
+    // Without a subscriber, tracing would pass the span to the `log` crate as an error.
+    if tracing::dispatcher::get_default(|current| current.is::<NoSubscriber>()) {
+        return Span::none();
+    }
     match identity.node {
-        // Without a subscriber, tracing would pass the span to the `log` crate as an error.
-        _ if !tracing::span_enabled!(target: "ringlite::node", tracing::Level::ERROR) => {
-            Span::none()
-        }
         // It gets its id when it joins a cluster.
         0 => tracing::error_span!(target: "ringlite::node", "node", data = %data.display()),
         id => tracing::error_span!(target: "ringlite::node", "node", id),

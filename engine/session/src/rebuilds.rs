@@ -1,7 +1,7 @@
 //! Runs the statements of a migration step that rebuilds a table with children.
 //!
-//! The session's settings decide whether a `DROP TABLE` keeps the child rows, never the text of the
-//! step. Where it keeps them unlike SQLite, the step may restore them from a copy: see [`restore`].
+//! The session's settings decide whether a `DROP TABLE` keeps the child rows, unless the step has
+//! renamed the table first. The step may also restore the rows from a copy: see [`restore`].
 
 mod outline;
 mod restore;

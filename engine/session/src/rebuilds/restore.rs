@@ -25,7 +25,7 @@ pub(super) struct Restore {
     /// The name of the table at that time.
     pub(super) child: String,
     pub(super) rows_kept: i64,
-    /// How many of them SQLite would have deleted.
+    /// How many of them have a key through which SQLite's drop would have cascaded.
     pub(super) rows_due: i64,
     pub(super) is_from_plain_copy: bool,
 }
@@ -33,7 +33,8 @@ pub(super) struct Restore {
 /// What has become of such an insert.
 #[derive(Clone, Copy)]
 enum Outcome {
-    Ran,
+    /// It has added this many rows from a plain copy.
+    Ran(i64),
     /// It would have brought back this many of the kept rows.
     Skipped(i64),
 }
@@ -90,20 +91,26 @@ impl Restores {
         let attempt = attempt(tx, table, rows, restore);
         let outcome = match without_foreign_keys(tx, attempt).await? {
             Some(outcome) => outcome,
-            None => tx.run_statement().await.map(|()| Outcome::Ran)?,
+            None => {
+                tx.run_statement().await?;
+                let added = count(tx, &in_main(table)).await? - rows;
+                Outcome::Ran(if restore.is_from_plain_copy { added } else { 0 })
+            }
         };
         self.0.entry(place).and_modify(|it| it.1 = Some(outcome));
-        let (mut rows_back, mut is_last) = (0, true);
+        let (mut rows_back, mut rows_copied, mut is_last) = (0, 0, true);
         for (_, outcome) in self.0.values().filter(|(it, _)| it.child == child) {
             match outcome {
                 Some(Outcome::Skipped(rows)) => rows_back += rows,
-                Some(Outcome::Ran) => {}
+                Some(Outcome::Ran(rows)) => rows_copied += rows,
                 None => is_last = false,
             }
         }
         if rows_back >= rows_due {
-            // The table now has the same rows as in SQLite.
+            // The restore is complete, so later inserts add to it.
             self.forget(&child);
+        } else if rows_back + rows_copied >= rows_due {
+            return Err(unclear::<T>(table, "its parts would duplicate them"));
         } else if is_last && rows_back > 0 {
             return Err(unclear::<T>(table, "some would be missing"));
         }
@@ -127,7 +134,7 @@ async fn attempt<T: StepTransaction>(
     };
     let is_partial = added.is_some_and(|added| added < restore.rows_due);
     let outcome = if added.is_some_and(|added| added <= 0) {
-        Ok(Some(Outcome::Ran))
+        Ok(Some(Outcome::Ran(0)))
     } else if let Err(error) = execute(tx, &undo).await {
         // The insert's error has ended the transaction.
         return inserted.and(Err(error));

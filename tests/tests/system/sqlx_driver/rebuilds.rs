@@ -259,6 +259,9 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
     );
     let derived = "INSERT INTO child SELECT 4, a, b FROM saved WHERE n = 1".to_owned();
     assert_eq!(run(derived), Ok((4, 1)));
+    let renumber = "INSERT INTO child SELECT n + 3, a, b FROM saved WHERE n";
+    let error = run(format!("{renumber} = 1; {renumber} = 2")).unwrap_err();
+    assert!(error.contains("its parts would duplicate"), "{error}");
     let changed = "INTO child SELECT n, a, NULL FROM saved";
     let replaced = format!("REPLACE {changed}; DELETE FROM second");
     assert_eq!(run(replaced), Ok((3, 1)));

@@ -196,9 +196,10 @@ impl PrivateState {
                     self.drop_object(session, |object| object.trigger.as_ref() == Some(&name));
                 }
                 // A rollback to a savepoint may undo a drop too.
-                None if is_one_of(first_keyword(statement), &["ROLLBACK"]) => {
-                    self.end_transaction(session, false);
-                }
+                None if is_one_of(first_keyword(statement), &["ROLLBACK"]) => match is_undoable {
+                    true => self.0.iter_mut().for_each(|held| held.dropped_by = None),
+                    false => self.end_transaction(session, false),
+                },
                 None => self.note_attachment(session, statement),
             }
         }
@@ -369,6 +370,18 @@ mod tests {
             assert_eq!(state.has_temporary_objects(), has_existed);
             assert_eq!(state.find_loss(NEW, "DELETE FROM t").is_some(), has_existed);
         }
+    }
+
+    #[test]
+    fn a_creation_is_still_undone_after_a_rollback_to_a_savepoint() {
+        let (mut state, create) = (
+            PrivateState::default(),
+            "CREATE TEMP TABLE IF NOT EXISTS t (a)",
+        );
+        state.note_schema(OLD, create, true);
+        state.note_schema(OLD, "SAVEPOINT s; ROLLBACK TO s", true);
+        state.discard_new();
+        assert_eq!(state.find_loss(NEW, create), None);
     }
 
     #[test]

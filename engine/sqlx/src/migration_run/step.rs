@@ -16,7 +16,7 @@ use sqlx_core::Error;
 use sqlx_core::migrate::{MigrateError, Migration};
 
 use super::history::{History, State};
-use super::lock::{Carried, Lock};
+use super::lock::{Carried, ChildRows, Lock};
 use super::settings::SavedSettings;
 use super::waiting::{Waiting, aborted};
 use crate::plan::{self, Plan, StepKind};
@@ -46,7 +46,7 @@ pub(crate) enum Action {
 struct Progress {
     statements: usize,
     settings: Settings,
-    keeps_children: bool,
+    child_rows: ChildRows,
 }
 
 pub(super) struct Step<'a> {
@@ -64,10 +64,9 @@ pub(super) struct Step<'a> {
     /// Whether it is known to have its claim, at least in the open transaction.
     is_claimed: bool,
     committed: Progress,
-    /// The last choice outside a transaction. As in SQLite, no other reaches later steps.
+    /// The last choice outside a transaction. No other reaches later steps, except their rebuilds.
     foreign_keys: Option<bool>,
-    /// Whether the last choice anywhere in the run was off. That one still protects rebuilds.
-    keeps_children: bool,
+    child_rows: ChildRows,
     started: Instant,
 }
 
@@ -108,7 +107,7 @@ impl<'a> Step<'a> {
                 settings,
                 ..Progress::default()
             },
-            keeps_children: false,
+            child_rows: ChildRows::Undecided,
             foreign_keys: settings.foreign_keys(),
             started: Instant::now(),
         })
@@ -116,7 +115,7 @@ impl<'a> Step<'a> {
 
     /// Fails with `Dirty` if another service has claimed it. It leaves no transaction open.
     pub(super) async fn run(mut self) -> Result<(), MigrateError> {
-        self.committed.keeps_children = self.lock.carried().keeps_children;
+        self.committed.child_rows = self.lock.carried().child_rows;
         loop {
             let result = self.attempt().await;
             if let Err(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) =
@@ -149,7 +148,7 @@ impl<'a> Step<'a> {
 
     /// Runs the statements that have not committed. Returns false if another service has done so.
     async fn attempt(&mut self) -> Result<bool, MigrateError> {
-        (self.is_claimed, self.keeps_children) = (false, self.committed.keeps_children);
+        (self.is_claimed, self.child_rows) = (false, self.committed.child_rows);
         self.original
             .then(self.committed.settings)
             .restore(self.session)
@@ -171,7 +170,7 @@ impl<'a> Step<'a> {
                 self.committed = Progress {
                     statements: place + 1,
                     settings: self.session.settings(),
-                    keeps_children: self.keeps_children,
+                    child_rows: self.child_rows,
                 };
             }
         }
@@ -184,7 +183,7 @@ impl<'a> Step<'a> {
             _ => self.history.record(self.migration, nanoseconds).await?,
         }
         let carried = Carried {
-            keeps_children: self.keeps_children,
+            child_rows: self.child_rows,
             settings: self.lasting_settings().changed_since(self.original),
             history: self
                 .history
@@ -222,7 +221,7 @@ impl<'a> Step<'a> {
             .map_err(failed)?;
         if is_pragma(&statement.sql, &["foreign_keys"]) && is_pragma(&statement.sql, &["=", "("]) {
             let choice = self.session.settings().foreign_keys();
-            self.keeps_children = choice == Some(false);
+            self.child_rows = self.child_rows.after(choice != Some(false));
             if was_outside {
                 self.foreign_keys = choice;
             } else if self.foreign_keys == Some(false) {
@@ -253,15 +252,14 @@ impl<'a> Step<'a> {
         place: usize,
         is_wrapped: bool,
     ) -> Result<(), Error> {
-        let mut keeps_children = self.keeps_children;
+        let mut keeps_children = self.child_rows == ChildRows::Keep;
         if let Some(table) = self.rebuilds.dropped_table(place).filter(|_| is_wrapped) {
             // Outside a transaction, the node recognises a rebuild by drizzle-kit's copy.
             let find = format!("PRAGMA table_info({})", quoted(&format!("__new_{table}")));
             keeps_children |= !self.session.rows(&find).await?.is_empty();
         }
         let context = StepContext {
-            // SQLite ignores the choices that were made within a transaction.
-            expects_cascades: self.foreign_keys.unwrap_or(self.original.has_foreign_keys),
+            expects_cascades: self.expects_cascades(),
             keeps_children,
         };
         let current = CurrentStatement {
@@ -270,6 +268,11 @@ impl<'a> Step<'a> {
             statement: &self.plan[place],
         };
         self.rebuilds.run(&current, place, context).await
+    }
+
+    /// Whether foreign keys would be on in SQLite, which ignores the choices within a transaction.
+    fn expects_cascades(&self) -> bool {
+        self.foreign_keys.unwrap_or(self.original.has_foreign_keys)
     }
 
     /// Whether it is still to be done. A service of version 0.3.0 runs steps without the lock.
@@ -315,7 +318,9 @@ impl<'a> Step<'a> {
 
     /// Prepares a transaction that has just begun, and applies the `suspended` setting again.
     async fn enter(&mut self, suspended: Option<Setting>) -> Result<(), Error> {
-        if self.original.has_lost_default(self.session) {
+        if self.child_rows == ChildRows::Cascade && self.expects_cascades() {
+            self.session.execute("PRAGMA foreign_keys = ON").await?;
+        } else if self.original.has_lost_default(self.session) {
             // A rebuild keeps its child rows if foreign keys were off earlier in its transaction.
             self.session
                 .execute("PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON")

@@ -1,6 +1,7 @@
 //! Child rows in migration steps that rebuild their parent table.
 
 use ringlite_sqlx::{RingliteConnectOptions, RinglitePool};
+use sqlx::{AssertSqlSafe, Executor as _};
 
 use super::migration_runs::{NO_TRANSACTION, REBUILD, TABLES, count, migrator};
 use super::{block_on, single};
@@ -298,6 +299,33 @@ fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3
             let steps = [&[TABLES], &steps[..]].concat();
             migrator(&steps).run(&pool).await.unwrap();
             assert_eq!(count(&pool, "child").await, children, "{steps:?}");
+        });
+    }
+}
+
+#[test]
+fn an_earlier_step_switches_cascades_on_unless_it_only_ends_an_off() {
+    let on = "PRAGMA foreign_keys = ON";
+    let (on_outside, off_and_on) = (format!("{NO_TRANSACTION}{on}"), format!("{OFF}; {on}"));
+    let later = format!("BEGIN; {REBUILD} COMMIT");
+    for (earlier, children) in [
+        ([on, ""], 0),
+        ([&on_outside, ""], 0),
+        ([&off_and_on, on], 0),
+        ([&off_and_on, ""], 1),
+        ([on, &off_and_on], 1),
+        ([OFF, &on_outside], 1),
+        ([on, OFF], 1),
+    ] {
+        block_on(async {
+            let pool = single(":memory:").await;
+            let steps = [TABLES, earlier[0], earlier[1], REBUILD];
+            migrator(&steps).run(&pool).await.unwrap();
+            assert_eq!(count(&pool, "child").await, children, "{earlier:?}");
+            // The choice has ended with the run.
+            let sql = format!("INSERT INTO child VALUES (1); {later}");
+            pool.execute(AssertSqlSafe(sql)).await.unwrap();
+            assert_eq!(count(&pool, "child").await, children + 1, "{earlier:?}");
         });
     }
 }

@@ -216,6 +216,7 @@ fn with_port(host: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -301,6 +302,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(74), ..Default::default() })]
+
         #[test]
         fn an_accepted_url_has_a_query_that_names_the_same_place(
             rest in "([a1:@/?&=,%\\[\\]é ]|host=|directory=|mode=rw){0,12}"

@@ -20,6 +20,8 @@ fuzz_target!(|bytes: &[u8]| {
         ringlite_syntax::temporary_tables::creates_table_if_missing(statement);
         ringlite_syntax::temporary_tables::may_drop_from("a", statement);
     }
+    let statements = ringlite_syntax::statement_text::statement_texts(&sql);
+    drop(ringlite_session::Rebuilds::new(statements));
     let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));
 });

@@ -150,9 +150,9 @@ impl Outline {
                 }
                 _ => {}
             }
-            // The new parent may have a column that is computed from its children.
-            // A temporary copy may have the child's own name.
+            // The child is no copy of itself, but a temporary copy may have its name.
             let is_copy_of_child = !statement.fills(child) || statement.creates(child);
+            // Nor is the new parent a copy, although a column may be computed from its children.
             copies.retain(|name| *name != parent && (*name != child || is_copy_of_child));
         }
         restores
@@ -284,6 +284,9 @@ fn is(word: &str, keyword: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+    use ringlite_syntax::literal::quoted;
     use ringlite_syntax::statement_text::statement_texts;
 
     use super::*;
@@ -430,6 +433,26 @@ mod tests {
             let (outline, place) = outline(&sql);
             let found = outline.restores(place, "p", "c");
             assert_eq!(found.iter().any(|it| it.1), expected, "{sql}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(74), ..Default::default() })]
+
+        #[test]
+        fn a_rebuild_is_found_whatever_its_names_and_whatever_follows(
+            name in "(FROM|INTO|IF|AS|É|[a-c.,;()'\" -]){1,4}",
+            rest in "(CREATE |TABLE |RENAME TO |INSERT INTO |DELETE |FROM |max|[x.,;()'] ){0,12}",
+        ) {
+            let (parent, child) = (name.to_ascii_lowercase(), format!("{name}_child"));
+            let (p, c) = (quoted(&name), quoted(&child));
+            let (outline, place) = outline(&format!(
+                "CREATE TABLE saved AS SELECT * FROM {c}; DROP TABLE {p};
+                 ALTER TABLE new RENAME TO {p}; INSERT INTO {c} SELECT * FROM saved; {rest}"
+            ));
+            prop_assert_eq!(outline.replacement(place), Some(&*parent));
+            let restores = outline.restores(place, &parent, &child.to_ascii_lowercase());
+            prop_assert_eq!(restores, [(3, true)]);
         }
     }
 }

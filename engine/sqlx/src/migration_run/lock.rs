@@ -13,7 +13,7 @@ use ringlite_sql::settings::Settings;
 use sqlx_core::Error;
 
 use super::waiting::{PAUSE, Waiting, aborted};
-use crate::error::RingliteError;
+use crate::error::is_retryable;
 use crate::session::Session;
 
 const VIEW: &str = "_sqlx_migration_lock";
@@ -217,7 +217,7 @@ impl Lock {
                 return;
             };
             self.session.abort().await;
-            if !RingliteError::of(&error).is_some_and(RingliteError::is_retryable) {
+            if !is_retryable(&error) {
                 return;
             }
         }

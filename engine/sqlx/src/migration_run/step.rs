@@ -23,6 +23,8 @@ use crate::plan::{self, Plan, StepKind};
 use crate::session::Session;
 
 const SAVEPOINT: &str = "_sqlx_migration";
+/// A rebuild keeps its child rows if foreign keys were off earlier in its transaction.
+const ON_BUT_KEEPING_CHILD_ROWS: &str = "PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON";
 /// The PRAGMAs whose values are stored in the database.
 const STORED: [&str; 4] = [
     "user_version",
@@ -220,14 +222,7 @@ impl<'a> Step<'a> {
             .await
             .map_err(failed)?;
         if is_pragma(&statement.sql, &["foreign_keys"]) && is_pragma(&statement.sql, &["=", "("]) {
-            let choice = self.session.settings().foreign_keys();
-            self.child_rows = self.child_rows.after(choice != Some(false));
-            if was_outside {
-                self.foreign_keys = choice;
-            } else if self.foreign_keys == Some(false) {
-                // SQLite would leave them off, so the step does not expect deletions to cascade.
-                self.session.execute("PRAGMA foreign_keys = OFF").await?;
-            }
+            self.follow_foreign_keys(was_outside).await?;
         }
         self.is_claimed &= !is_one_of(first_keyword(&statement.sql), &["ROLLBACK"]);
         match (was_outside, is_wrapped) {
@@ -244,6 +239,22 @@ impl<'a> Step<'a> {
             (true, false) => {}
         }
         Ok(true)
+    }
+
+    /// Follows a statement that has set `PRAGMA foreign_keys`.
+    async fn follow_foreign_keys(&mut self, was_outside: bool) -> Result<(), Error> {
+        let choice = self.session.settings().foreign_keys();
+        self.child_rows = self.child_rows.after(choice != Some(false));
+        if was_outside {
+            self.foreign_keys = choice;
+        } else if self.foreign_keys == Some(false) {
+            // SQLite would leave them off, so the step does not expect deletions to cascade.
+            self.session.execute("PRAGMA foreign_keys = OFF").await?;
+        } else if self.child_rows == ChildRows::Undecided {
+            // The OFF that it ends may belong to an earlier transaction.
+            self.session.execute(ON_BUT_KEEPING_CHILD_ROWS).await?;
+        }
+        Ok(())
     }
 
     /// Executes a statement so that a rebuild neither loses child rows nor duplicates them.
@@ -321,10 +332,7 @@ impl<'a> Step<'a> {
         if self.child_rows == ChildRows::Cascade && self.expects_cascades() {
             self.session.execute("PRAGMA foreign_keys = ON").await?;
         } else if self.original.has_lost_default(self.session) {
-            // A rebuild keeps its child rows if foreign keys were off earlier in its transaction.
-            self.session
-                .execute("PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON")
-                .await?;
+            self.session.execute(ON_BUT_KEEPING_CHILD_ROWS).await?;
         }
         self.lock.fence().await?;
         match suspended {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rusqlite::ffi;
 use sqlx_core::Error;
 
-use crate::error::{RingliteError, database_error};
+use crate::error::{database_error, is_retryable};
 use crate::session::Session;
 
 /// How long a task waits for other services, or for a leader.
@@ -88,8 +88,7 @@ impl Waiting {
             return false;
         }
         self.session.abort().await;
-        RingliteError::of(error).is_some_and(RingliteError::is_retryable)
-            && self.pause().await.is_ok()
+        is_retryable(error) && self.pause().await.is_ok()
     }
 
     pub(super) async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>

@@ -344,6 +344,7 @@ fn rebuilds_keep_child_rows_although_the_pool_enforces_foreign_keys() {
                 "PRAGMA foreign_keys = ON; REPLACE INTO parent VALUES (1)",
             ],
             [TABLES, off, &outside(REBUILD)],
+            [TABLES, off, &format!("PRAGMA foreign_keys = ON; {REBUILD}")],
             [
                 TABLES,
                 "",

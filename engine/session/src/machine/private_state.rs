@@ -105,7 +105,8 @@ impl<'a> Statement<'a> {
                 table,
                 trigger: None,
             }) => self.names(table),
-            Part::Temporary(Object { table, .. }) => self.written.as_ref() == Some(table),
+            // A foreign key or another trigger may lead to the trigger's table.
+            Part::Temporary(_) => self.written.is_some(),
         }
     }
 
@@ -292,8 +293,7 @@ mod tests {
         let before = "CREATE TEMP TABLE t (a); INSERT INTO t VALUES (1); DROP INDEX IF EXISTS t; \
                       CREATE TEMP TABLE gone (a); DROP TABLE gone; \
                       ATTACH 'b' AS aux; ATTACH 'c' AS detached; DETACH DATABASE detached; \
-                      CREATE TEMP TABLE z (a); ALTER TABLE z RENAME TO renamed; \
-                      CREATE TEMP TRIGGER audit AFTER DELETE ON watched BEGIN SELECT 1; END";
+                      CREATE TEMP TABLE z (a); ALTER TABLE z RENAME TO renamed";
         let mut state = PrivateState::default();
         state.note_counts(OLD, before, None);
         state.note_schema(OLD, before, false);
@@ -308,8 +308,6 @@ mod tests {
             ("ATTACH 'b' AS aux; DROP TABLE IF EXISTS aux.u", false),
             ("SELECT * FROM renamed", true),
             ("CREATE TEMP TABLE u AS SELECT * FROM t", true),
-            ("DELETE FROM main.watched", true),
-            ("INSERT INTO u SELECT * FROM watched", false),
             ("INSERT INTO child VALUES (\"LAST_INSERT_ROWID\" ())", true),
             (
                 "WITH c AS (SELECT 1) DELETE FROM u; SELECT last_insert_rowid()",
@@ -319,7 +317,7 @@ mod tests {
                 "WITH c AS (SELECT 1) SELECT * FROM c; SELECT changes()",
                 true,
             ),
-            ("SELECT t FROM gone, z, watched, main.t", false),
+            ("SELECT t FROM gone, z, main.t", false),
             ("CREATE TEMP TABLE t (a); DELETE FROM t", false),
             ("DELETE FROM u; SELECT changes()", false),
             ("INSERT INTO changes (a) VALUES ('changes()')", false),
@@ -332,6 +330,22 @@ mod tests {
                 fails,
                 "{sql}"
             );
+        }
+    }
+
+    #[test]
+    fn any_write_may_need_a_lost_trigger() {
+        let create = "CREATE TEMP TRIGGER audit AFTER DELETE ON child BEGIN SELECT 1; END";
+        let mut state = PrivateState::default();
+        state.note_schema(OLD, create, false);
+        for (sql, fails) in [
+            ("DELETE FROM main.child", true),
+            ("DELETE FROM parent", true),
+            ("SELECT * FROM child", false),
+            (&format!("{create}; DELETE FROM parent"), false),
+        ] {
+            assert_eq!(state.find_loss(OLD, sql), None, "{sql}");
+            assert_eq!(state.find_loss(NEW, sql).is_some(), fails, "{sql}");
         }
     }
 

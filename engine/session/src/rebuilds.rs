@@ -5,6 +5,9 @@
 
 mod outline;
 mod restore;
+mod rollbacks;
+
+use std::sync::Arc;
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
@@ -66,7 +69,9 @@ pub struct StepContext {
 /// Runs the statements of a step.
 pub struct Rebuilds {
     outline: Outline,
-    restores: Restores,
+    restores: Arc<Restores>,
+    /// What `restores` was before each statement that has run.
+    earlier: Vec<Arc<Restores>>,
 }
 
 impl Rebuilds {
@@ -74,7 +79,8 @@ impl Rebuilds {
     pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
         Self {
             outline: Outline::new(statements),
-            restores: Restores::default(),
+            restores: Arc::default(),
+            earlier: Vec::new(),
         }
     }
 
@@ -86,7 +92,7 @@ impl Rebuilds {
         }
     }
 
-    /// Runs the statement at this place.
+    /// Runs the statement at this place: the next one, or an earlier one to retry a transaction.
     ///
     /// # Errors
     /// Those of the transaction, or a rejection of the step. Either way it must be rolled back.
@@ -96,6 +102,8 @@ impl Rebuilds {
         place: usize,
         context: StepContext,
     ) -> Result<(), T::Error> {
+        self.return_to(place);
+        self.earlier.resize(place + 1, Arc::clone(&self.restores));
         match self.outline.action(place).clone() {
             Action::Drop { table, schema } => {
                 let mut keeps_children = context.keeps_children;
@@ -109,12 +117,23 @@ impl Rebuilds {
                     true => without_foreign_keys(tx, tx.run_statement()).await?,
                     false => tx.run_statement().await?,
                 }
-                self.restores.forget_deleted(tx, place).await
+                (Arc::make_mut(&mut self.restores).forget_deleted(tx, place)).await
             }
             Action::Insert(table) if self.restores.has(place) => {
-                self.restores.run(tx, &table, place).await
+                (Arc::make_mut(&mut self.restores).run(tx, &table, place)).await
+            }
+            Action::Rollback(start) => {
+                self.return_to(start);
+                tx.run_statement().await
             }
             _ => tx.run_statement().await,
+        }
+    }
+
+    /// Forgets the drops and restores from this place on, because they are rolled back.
+    fn return_to(&mut self, place: usize) {
+        if let Some(earlier) = self.earlier.get(place) {
+            self.restores = Arc::clone(earlier);
         }
     }
 
@@ -142,8 +161,9 @@ impl Rebuilds {
                     rows_kept,
                     rows_due,
                     is_from_plain_copy,
+                    handles_conflicts: self.outline.handles_conflicts(at),
                 };
-                self.restores.expect(at, restore);
+                Arc::make_mut(&mut self.restores).expect(at, restore);
             }
         }
         Ok(())

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
+use super::rollbacks::Levels;
+
 /// The keywords and the functions with which a query summarises rows, instead of copying them.
 const SUMMARY_KEYWORDS: [&str; 3] = ["DISTINCT", "GROUP", "EXCEPT"];
 const AGGREGATES: [&str; 7] = ["count", "max", "min", "sum", "avg", "total", "group_concat"];
@@ -27,6 +29,8 @@ pub(super) enum Action {
         table: String,
         schema: Option<String>,
     },
+    /// It undoes the statements from this place on.
+    Rollback(usize),
     Other,
 }
 
@@ -37,6 +41,7 @@ struct Statement {
     sources: BTreeSet<String>,
     /// The first of them outside parentheses, unless it summarises rows.
     origin: Option<String>,
+    handles_conflicts: bool,
 }
 
 /// The statements of a step. Each is identified by its *place*, which counts from 0.
@@ -44,16 +49,25 @@ pub(super) struct Outline(Vec<Statement>);
 
 impl Outline {
     pub(super) fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
-        let outline = |sql| Statement {
-            action: action_of(sql).unwrap_or(Action::Other),
+        let mut levels = Levels::new();
+        let outline = |(place, sql)| Statement {
+            action: (levels.follow(sql, place).map(Action::Rollback))
+                .or_else(|| action_of(sql))
+                .unwrap_or(Action::Other),
             sources: sources_of(sql),
             origin: origin_of(sql),
+            handles_conflicts: handles_conflicts(sql),
         };
-        Self(statements.map(outline).collect())
+        Self(statements.enumerate().map(outline).collect())
     }
 
     pub(super) fn action(&self, place: usize) -> &Action {
         &self.0[place].action
+    }
+
+    /// Whether the insert at this place ignores, replaces or updates the rows that exist.
+    pub(super) fn handles_conflicts(&self, place: usize) -> bool {
+        self.0[place].handles_conflicts
     }
 
     /// The name of the table with rows that replaces the one which is dropped at this place. It is
@@ -127,6 +141,9 @@ impl Outline {
                     // A temporary copy may have the child's own name.
                     if reads_others || reads_copy && statement.origin.as_ref() == Some(table) {
                         restores.push((at, reads_copy));
+                    } else if reads_copy && statement.sources.contains(table) {
+                        // It restores those that are missing, so later inserts add to them.
+                        break;
                     }
                 }
                 Action::Insert(table) | Action::Create { table, .. } => {
@@ -216,6 +233,12 @@ fn action_of(sql: &str) -> Option<Action> {
         }
         _ => None,
     }
+}
+
+fn handles_conflicts(sql: &str) -> bool {
+    let mut head = tokens(sql).take_while(|word| !is(word, "INTO"));
+    head.any(|word| is_one_of(word, &["IGNORE", "REPLACE"]))
+        || tokens(sql).any(|word| is(word, "CONFLICT"))
 }
 
 /// The schema and the name that follow the first use of a keyword.

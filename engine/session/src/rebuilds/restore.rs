@@ -19,6 +19,7 @@ const TRIGGER_TEXTS: &str = "
     WHERE type = 'trigger' AND lower(tbl_name) = ?";
 
 /// What is known at a drop about a later insert.
+#[derive(Clone)]
 pub(super) struct Restore {
     /// The place of the drop.
     pub(super) drop: usize,
@@ -28,6 +29,19 @@ pub(super) struct Restore {
     /// How many of them have a key through which SQLite's drop would have cascaded.
     pub(super) rows_due: i64,
     pub(super) is_from_plain_copy: bool,
+    pub(super) handles_conflicts: bool,
+}
+
+/// What a trial shows about such an insert.
+enum Trial {
+    /// It is no restore, or has no rows.
+    Adds,
+    /// It would bring back this many of the kept rows.
+    Restores(i64),
+    /// It ignores or replaces the kept rows, so it does not count on their deletion.
+    Overwrites { changes_rows: bool },
+    /// It seems to be a restore, but cannot be skipped for this reason.
+    Unclear(&'static str),
 }
 
 /// What has become of such an insert.
@@ -40,7 +54,7 @@ enum Outcome {
 }
 
 /// The inserts that may restore kept rows, by their places.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Restores(BTreeMap<usize, (Restore, Option<Outcome>)>);
 
 impl Restores {
@@ -87,15 +101,23 @@ impl Restores {
             self.forget(&child);
             return tx.run_statement().await;
         }
-        // Foreign keys are off, so that a REPLACE of kept rows does not delete their children.
-        let attempt = attempt(tx, table, rows, restore);
-        let outcome = match without_foreign_keys(tx, attempt).await? {
-            Some(outcome) => outcome,
-            None => {
+        // Foreign keys are off, so that emptying the table does not reach its children.
+        let outcome = match without_foreign_keys(tx, trial(tx, table, rows, restore)).await? {
+            Trial::Adds => {
                 tx.run_statement().await?;
                 let added = count(tx, &in_main(table)).await? - rows;
                 Outcome::Ran(if restore.is_from_plain_copy { added } else { 0 })
             }
+            Trial::Restores(rows) => Outcome::Skipped(rows),
+            Trial::Overwrites { changes_rows } => {
+                self.forget(&child);
+                // A REPLACE with equal rows would only delete their children.
+                return match changes_rows {
+                    true => tx.run_statement().await,
+                    false => Ok(()),
+                };
+            }
+            Trial::Unclear(problem) => return Err(unclear::<T>(table, place, problem)),
         };
         self.0.entry(place).and_modify(|it| it.1 = Some(outcome));
         let (mut rows_back, mut rows_copied, mut is_last) = (0, 0, true);
@@ -110,21 +132,21 @@ impl Restores {
             // The restore is complete, so later inserts add to it.
             self.forget(&child);
         } else if rows_back + rows_copied >= rows_due {
-            return Err(unclear::<T>(table, "its parts would duplicate them"));
+            return Err(unclear::<T>(table, place, "its parts would duplicate them"));
         } else if is_last && rows_back > 0 {
-            return Err(unclear::<T>(table, "some would be missing"));
+            return Err(unclear::<T>(table, place, "some would be missing"));
         }
         Ok(())
     }
 }
 
-/// Tries the insert into a table with this many rows. `None`: it is no restore, and has yet to run.
-async fn attempt<T: StepTransaction>(
+/// Tries the insert into a table with this many rows, and rolls it back.
+async fn trial<T: StepTransaction>(
     tx: &T,
     table: &str,
     rows: i64,
     restore: &Restore,
-) -> Result<Option<Outcome>, T::Error> {
+) -> Result<Trial, T::Error> {
     let undo = format!("ROLLBACK TO {SAVEPOINT}");
     execute(tx, &format!("SAVEPOINT {SAVEPOINT}")).await?;
     let inserted = tx.run_statement().await;
@@ -132,45 +154,54 @@ async fn attempt<T: StepTransaction>(
         Ok(()) => Some(count(tx, &in_main(table)).await? - rows),
         Err(_) => None,
     };
-    let is_partial = added.is_some_and(|added| added < restore.rows_due);
-    let outcome = if added.is_some_and(|added| added <= 0) {
-        Ok(Some(Outcome::Ran(0)))
-    } else if let Err(error) = execute(tx, &undo).await {
+    if let Err(error) = execute(tx, &undo).await {
         // The insert's error has ended the transaction.
         return inserted.and(Err(error));
+    }
+    let is_partial = added.is_some_and(|added| added < restore.rows_due);
+    let trial = if added.is_some_and(|added| added <= 0) {
+        match restore.handles_conflicts {
+            true => Trial::Overwrites {
+                changes_rows: count_equal_rows(tx, table).await?.is_err(),
+            },
+            false => Trial::Adds,
+        }
     } else if is_partial && !restore.is_from_plain_copy {
-        Ok(None)
-    } else if has_triggers(tx, table).await? {
-        Err("that might fire its triggers")
+        Trial::Adds
     } else {
-        let kept = count_kept_in_emptied(tx, table).await?;
-        execute(tx, &undo).await?;
-        (kept.map(|rows| Some(Outcome::Skipped(rows)))).ok_or("some would be changed")
+        match count_equal_rows(tx, table).await? {
+            Ok(rows) => Trial::Restores(rows),
+            Err(problem) if restore.is_from_plain_copy && !is_partial => Trial::Unclear(problem),
+            Err(_) => Trial::Adds,
+        }
     };
+    execute(tx, &undo).await?;
     execute(tx, &format!("RELEASE {SAVEPOINT}")).await?;
-    outcome.or_else(|problem| match restore.is_from_plain_copy && !is_partial {
-        true => Err(unclear::<T>(table, problem)),
-        false => Ok(None),
-    })
+    Ok(trial)
 }
 
-/// Runs the insert on the emptied table. Returns the number of its rows, if the table had them all.
-async fn count_kept_in_emptied<T: StepTransaction>(
+/// Runs the insert on the emptied table. Returns the number of its rows if the table had them all,
+/// or else why it cannot be skipped.
+async fn count_equal_rows<T: StepTransaction>(
     tx: &T,
     table: &str,
-) -> Result<Option<i64>, T::Error> {
+) -> Result<Result<i64, &'static str>, T::Error> {
+    if has_triggers(tx, table).await? {
+        return Ok(Err("that might fire its triggers"));
+    }
     let (columns, table) = (names(tx, COLUMNS_IN_MAIN, table).await?, in_main(table));
     execute(tx, &format!("CREATE TABLE {KEPT} AS SELECT * FROM {table}")).await?;
     execute(tx, &format!("DELETE FROM {table}")).await?;
     tx.run_statement().await?;
     // Equal rows are numbered, so that each has to match a row of its own.
-    let binary = |name: &String| format!("{} COLLATE BINARY", quoted(name));
+    let binary = |name: &String| format!("{0} COLLATE BINARY, typeof({0})", quoted(name));
     let columns = Vec::from_iter(columns.iter().map(binary)).join(", ");
     let [inserted, kept] = [&table, KEPT].map(|rows| {
         format!("SELECT {columns}, row_number() OVER (PARTITION BY {columns}) FROM {rows}")
     });
     let others = count(tx, &format!("({inserted} EXCEPT {kept})")).await?;
-    Ok(Some(count(tx, &table).await?).filter(|rows| *rows > 0 && others == 0))
+    let rows = Some(count(tx, &table).await?).filter(|rows| *rows > 0 && others == 0);
+    Ok(rows.ok_or("some would be changed"))
 }
 
 /// Whether deleting or inserting rows may fire a trigger.
@@ -183,10 +214,11 @@ async fn execute<T: StepTransaction>(tx: &T, sql: &str) -> Result<(), T::Error> 
     tx.values(sql, Vec::new()).await.map(drop)
 }
 
-fn unclear<T: StepTransaction>(table: &str, problem: &str) -> T::Error {
+fn unclear<T: StepTransaction>(table: &str, place: usize, problem: &str) -> T::Error {
     T::rejection(format!(
-        "it seems to restore the rows of {table}, but {problem}. Ringlite keeps the child rows of \
-         a rebuilt table. If the INSERT adds to them, move it to a later step. If it is meant to \
-         replace them, first delete them from {table} with foreign keys off"
+        "it seems to restore the rows of {table} in statement {}, but {problem}. Ringlite keeps \
+         the child rows of a rebuilt table. If the INSERT adds to them, move it to a later step. \
+         If it is meant to replace them, first delete them from {table} with foreign keys off",
+        place + 1
     ))
 }

@@ -280,6 +280,49 @@ fn a_restore_may_come_in_parts_and_leave_out_the_rows_of_another_parent() {
 }
 
 #[test]
+fn a_rebuild_or_a_restore_that_is_rolled_back_does_not_count() {
+    let save = "CREATE TABLE saved AS SELECT * FROM child;";
+    let restore = "INSERT INTO child SELECT * FROM saved;";
+    let undone = |sql: &str| format!("SAVEPOINT s; {sql} ROLLBACK TO s; RELEASE s;");
+    let step = format!("{save} {} {restore}", undone(REBUILD));
+    assert_eq!(children_after(&step), Ok((2, 1)));
+    let step = format!("{save} {REBUILD} {} {restore}", undone(restore));
+    assert_eq!(children_after(&step), Ok((1, 1)));
+}
+
+#[test]
+fn a_restore_that_expects_the_kept_rows_is_checked_and_followed_as_usual() {
+    let start = format!(
+        "DROP TABLE child; CREATE TABLE child (n INTEGER PRIMARY KEY,
+            id REFERENCES parent ON DELETE CASCADE);
+         INSERT INTO child VALUES (1, 1); CREATE TABLE saved AS SELECT * FROM child; {REBUILD}"
+    );
+    for restore in [
+        "INSERT OR IGNORE INTO child SELECT * FROM saved",
+        "REPLACE INTO child SELECT * FROM saved",
+        "INSERT INTO child SELECT * FROM saved WHERE true ON CONFLICT DO NOTHING",
+        "INSERT INTO child SELECT * FROM saved WHERE n NOT IN (SELECT n FROM child)",
+    ] {
+        let step = format!("{start} {restore}; INSERT INTO child (id) SELECT id FROM saved");
+        assert_eq!(children_after(&step), Ok((2, 1)), "{restore}");
+    }
+    let error = children_after(&format!(
+        "{start} INSERT INTO child SELECT n, 1.0 FROM saved"
+    ));
+    assert!(
+        error
+            .unwrap_err()
+            .contains("in statement 9, but some would be changed")
+    );
+    block_on(async {
+        let orphan = format!("{start} REPLACE INTO child SELECT n, 7 FROM saved");
+        let pool = single(":memory:").await;
+        let error = migrator(&[TABLES, &orphan]).run(&pool).await.unwrap_err();
+        assert!(error.to_string().contains("FOREIGN KEY"), "{error}");
+    });
+}
+
+#[test]
 fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3() {
     let save = "CREATE TABLE saved AS SELECT * FROM child;";
     let restore = "INSERT INTO child SELECT * FROM saved;";

@@ -140,6 +140,10 @@ impl StepTransaction for Step<'_> {
         Ok(rows.concat())
     }
 
+    fn violates_constraint(error: &Error) -> bool {
+        error.code() & 0xff == ffi::SQLITE_CONSTRAINT
+    }
+
     fn rejection(reason: String) -> Error {
         Error::misuse(ffi::SQLITE_ABORT, reason)
     }

@@ -53,6 +53,9 @@ pub trait StepTransaction {
         parameters: Vec<Value>,
     ) -> impl Future<Output = Result<Vec<Value>, Self::Error>>;
 
+    /// Whether a statement has failed with `SQLITE_CONSTRAINT`.
+    fn violates_constraint(error: &Self::Error) -> bool;
+
     /// The error with which the step fails for this reason.
     fn rejection(reason: String) -> Self::Error;
 }
@@ -161,7 +164,6 @@ impl Rebuilds {
                     rows_kept,
                     rows_due,
                     is_from_plain_copy,
-                    handles_conflicts: self.outline.handles_conflicts(at),
                 };
                 Arc::make_mut(&mut self.restores).expect(at, restore);
             }

@@ -3,6 +3,7 @@
 //! Names are in lower case, and without their schemas.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
@@ -41,7 +42,6 @@ struct Statement {
     sources: BTreeSet<String>,
     /// The first of them outside parentheses, unless it summarises rows.
     origin: Option<String>,
-    handles_conflicts: bool,
 }
 
 /// The statements of a step. Each is identified by its *place*, which counts from 0.
@@ -56,18 +56,12 @@ impl Outline {
                 .unwrap_or(Action::Other),
             sources: sources_of(sql),
             origin: origin_of(sql),
-            handles_conflicts: handles_conflicts(sql),
         };
         Self(statements.enumerate().map(outline).collect())
     }
 
     pub(super) fn action(&self, place: usize) -> &Action {
         &self.0[place].action
-    }
-
-    /// Whether the insert at this place ignores, replaces or updates the rows that exist.
-    pub(super) fn handles_conflicts(&self, place: usize) -> bool {
-        self.0[place].handles_conflicts
     }
 
     /// The name of the table with rows that replaces the one which is dropped at this place. It is
@@ -117,15 +111,10 @@ impl Outline {
         // The tables that would have the child rows which survive the drop.
         let mut survivors = BTreeSet::from([child]);
         // Its names before the drop, and the names that it may have afterwards.
-        let (mut child_names, mut later_names) = (survivors.clone(), survivors.clone());
-        for earlier in self.0[..place].iter().rev() {
-            if let Action::Rename { from, to } = &earlier.action
-                && child_names.contains(to.as_str())
-            {
-                child_names.insert(from);
-            }
-        }
+        let (child_names, mut later_names) = (self.names_before(place, child), survivors.clone());
+        let undone = self.undone_apart_from(place);
         for (at, statement) in self.0.iter().enumerate() {
+            let is_undone = undone.iter().any(|places| places.contains(&at));
             let reads_copy = statement.copies_from(&copies);
             let reads_survivor = (survivors.iter()).any(|name| statement.sources.contains(*name));
             // One that also reads other tables may save values of the old parent instead.
@@ -141,11 +130,12 @@ impl Outline {
                     // A temporary copy may have the child's own name.
                     if reads_others || reads_copy && statement.origin.as_ref() == Some(table) {
                         restores.push((at, reads_copy));
-                    } else if reads_copy && statement.sources.contains(table) {
+                    } else if reads_copy && statement.sources.contains(table) && !is_undone {
                         // It restores those that are missing, so later inserts add to them.
                         break;
                     }
                 }
+                _ if is_undone => {}
                 Action::Insert(table) | Action::Create { table, .. } => {
                     if reads_copy || saves_child {
                         copies.insert(table);
@@ -173,6 +163,28 @@ impl Outline {
             copies.retain(|name| *name != parent && (*name != child || is_copy_of_child));
         }
         restores
+    }
+
+    /// The names that a table has had up to this place.
+    fn names_before<'a>(&'a self, place: usize, table: &'a str) -> BTreeSet<&'a str> {
+        let mut names = BTreeSet::from([table]);
+        for earlier in self.0[..place].iter().rev() {
+            if let Action::Rename { from, to } = &earlier.action
+                && names.contains(to.as_str())
+            {
+                names.insert(from);
+            }
+        }
+        names
+    }
+
+    /// The places of the statements that are rolled back, unless together with this one.
+    fn undone_apart_from(&self, place: usize) -> Vec<Range<usize>> {
+        let undone = (0..self.0.len()).filter_map(|end| match self.action(end) {
+            Action::Rollback(start) => Some(*start..end),
+            _ => None,
+        });
+        undone.filter(|places| !places.contains(&place)).collect()
     }
 }
 
@@ -233,12 +245,6 @@ fn action_of(sql: &str) -> Option<Action> {
         }
         _ => None,
     }
-}
-
-fn handles_conflicts(sql: &str) -> bool {
-    let mut head = tokens(sql).take_while(|word| !is(word, "INTO"));
-    head.any(|word| is_one_of(word, &["IGNORE", "REPLACE"]))
-        || tokens(sql).any(|word| is(word, "CONFLICT"))
 }
 
 /// The schema and the name that follow the first use of a keyword.

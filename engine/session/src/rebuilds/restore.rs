@@ -29,17 +29,16 @@ pub(super) struct Restore {
     /// How many of them have a key through which SQLite's drop would have cascaded.
     pub(super) rows_due: i64,
     pub(super) is_from_plain_copy: bool,
-    pub(super) handles_conflicts: bool,
 }
 
 /// What a trial shows about such an insert.
 enum Trial {
-    /// It is no restore, or has no rows.
+    /// It is no restore, has no rows, or violates a constraint.
     Adds,
     /// It would bring back this many of the kept rows.
     Restores(i64),
     /// It ignores or replaces the kept rows, so it does not count on their deletion.
-    Overwrites { changes_rows: bool },
+    Overwrites,
     /// It seems to be a restore, but cannot be skipped for this reason.
     Unclear(&'static str),
 }
@@ -101,21 +100,16 @@ impl Restores {
             self.forget(&child);
             return tx.run_statement().await;
         }
-        // Foreign keys are off, so that emptying the table does not reach its children.
-        let outcome = match without_foreign_keys(tx, trial(tx, table, rows, restore)).await? {
+        let outcome = match trial(tx, table, rows, restore).await? {
             Trial::Adds => {
                 tx.run_statement().await?;
                 let added = count(tx, &in_main(table)).await? - rows;
                 Outcome::Ran(if restore.is_from_plain_copy { added } else { 0 })
             }
             Trial::Restores(rows) => Outcome::Skipped(rows),
-            Trial::Overwrites { changes_rows } => {
+            Trial::Overwrites => {
                 self.forget(&child);
-                // A REPLACE with equal rows would only delete their children.
-                return match changes_rows {
-                    true => tx.run_statement().await,
-                    false => Ok(()),
-                };
+                return tx.run_statement().await;
             }
             Trial::Unclear(problem) => return Err(unclear::<T>(table, place, problem)),
         };
@@ -158,41 +152,35 @@ async fn trial<T: StepTransaction>(
         // The insert's error has ended the transaction.
         return inserted.and(Err(error));
     }
+    let adds_nothing = added.is_some_and(|added| added <= 0);
     let is_partial = added.is_some_and(|added| added < restore.rows_due);
-    let trial = if added.is_some_and(|added| added <= 0) {
-        match restore.handles_conflicts {
-            true => Trial::Overwrites {
-                changes_rows: count_equal_rows(tx, table).await?.is_err(),
-            },
-            false => Trial::Adds,
-        }
-    } else if is_partial && !restore.is_from_plain_copy {
+    let trial = if is_partial && !adds_nothing && !restore.is_from_plain_copy {
         Trial::Adds
+    } else if has_triggers(tx, table).await? {
+        Trial::Unclear("that might fire its triggers")
     } else {
-        match count_equal_rows(tx, table).await? {
-            Ok(rows) => Trial::Restores(rows),
-            Err(problem) if restore.is_from_plain_copy && !is_partial => Trial::Unclear(problem),
-            Err(_) => Trial::Adds,
+        match trial_in_emptied(tx, table).await? {
+            Trial::Restores(_) | Trial::Unclear(_) if adds_nothing => Trial::Overwrites,
+            trial => trial,
         }
     };
     execute(tx, &undo).await?;
     execute(tx, &format!("RELEASE {SAVEPOINT}")).await?;
-    Ok(trial)
+    Ok(match trial {
+        Trial::Unclear(_) if is_partial || !restore.is_from_plain_copy => Trial::Adds,
+        trial => trial,
+    })
 }
 
-/// Runs the insert on the emptied table. Returns the number of its rows if the table had them all,
-/// or else why it cannot be skipped.
-async fn count_equal_rows<T: StepTransaction>(
-    tx: &T,
-    table: &str,
-) -> Result<Result<i64, &'static str>, T::Error> {
-    if has_triggers(tx, table).await? {
-        return Ok(Err("that might fire its triggers"));
-    }
+/// Runs the insert on the emptied table, as SQLite would, and compares its rows with the kept ones.
+async fn trial_in_emptied<T: StepTransaction>(tx: &T, table: &str) -> Result<Trial, T::Error> {
     let (columns, table) = (names(tx, COLUMNS_IN_MAIN, table).await?, in_main(table));
     execute(tx, &format!("CREATE TABLE {KEPT} AS SELECT * FROM {table}")).await?;
-    execute(tx, &format!("DELETE FROM {table}")).await?;
-    tx.run_statement().await?;
+    without_foreign_keys(tx, execute(tx, &format!("DELETE FROM {table}"))).await?;
+    match tx.run_statement().await {
+        Err(error) if T::violates_constraint(&error) => return Ok(Trial::Adds),
+        result => result?,
+    }
     // Equal rows are numbered, so that each has to match a row of its own.
     let binary = |name: &String| format!("{0} COLLATE BINARY, typeof({0})", quoted(name));
     let columns = Vec::from_iter(columns.iter().map(binary)).join(", ");
@@ -200,8 +188,11 @@ async fn count_equal_rows<T: StepTransaction>(
         format!("SELECT {columns}, row_number() OVER (PARTITION BY {columns}) FROM {rows}")
     });
     let others = count(tx, &format!("({inserted} EXCEPT {kept})")).await?;
-    let rows = Some(count(tx, &table).await?).filter(|rows| *rows > 0 && others == 0);
-    Ok(rows.ok_or("some would be changed"))
+    Ok(match count(tx, &table).await? {
+        0 => Trial::Adds,
+        rows if others == 0 => Trial::Restores(rows),
+        _ => Trial::Unclear("some would be changed"),
+    })
 }
 
 /// Whether deleting or inserting rows may fire a trigger.

@@ -12,6 +12,7 @@ use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
 };
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use rusqlite::ffi;
 use sqlx_core::Error;
 use sqlx_core::migrate::{MigrateError, Migration};
 
@@ -19,6 +20,7 @@ use super::history::{History, State};
 use super::lock::{Carried, ChildRows, Lock};
 use super::settings::SavedSettings;
 use super::waiting::{Waiting, aborted};
+use crate::error::RingliteError;
 use crate::plan::{self, Plan, StepKind};
 use crate::session::Session;
 
@@ -386,6 +388,11 @@ impl StepTransaction for CurrentStatement<'_> {
     async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>, Error> {
         let reply = self.session.run(Work::query(sql, parameters)).await?;
         Ok(reply.into_rows().rows.concat())
+    }
+
+    fn violates_constraint(error: &Error) -> bool {
+        RingliteError::of(error)
+            .is_some_and(|it| it.inner().code() & 0xff == ffi::SQLITE_CONSTRAINT)
     }
 
     fn rejection(reason: String) -> Error {

@@ -286,8 +286,10 @@ fn a_rebuild_or_a_restore_that_is_rolled_back_does_not_count() {
     let undone = |sql: &str| format!("SAVEPOINT s; {sql} ROLLBACK TO s; RELEASE s;");
     let step = format!("{save} {} {restore}", undone(REBUILD));
     assert_eq!(children_after(&step), Ok((2, 1)));
-    let step = format!("{save} {REBUILD} {} {restore}", undone(restore));
-    assert_eq!(children_after(&step), Ok((1, 1)));
+    for sql in [restore, "DELETE FROM child;"] {
+        let step = format!("{save} {REBUILD} {} {restore}", undone(sql));
+        assert_eq!(children_after(&step), Ok((1, 1)), "{sql}");
+    }
 }
 
 #[test]
@@ -314,12 +316,24 @@ fn a_restore_that_expects_the_kept_rows_is_checked_and_followed_as_usual() {
             .unwrap_err()
             .contains("in statement 9, but some would be changed")
     );
-    block_on(async {
-        let orphan = format!("{start} REPLACE INTO child SELECT n, 7 FROM saved");
-        let pool = single(":memory:").await;
-        let error = migrator(&[TABLES, &orphan]).run(&pool).await.unwrap_err();
-        assert!(error.to_string().contains("FOREIGN KEY"), "{error}");
-    });
+    let restore = "INTO child SELECT * FROM saved";
+    let after_empty = format!("{start} INSERT OR IGNORE {restore} WHERE 0; INSERT {restore}");
+    assert_eq!(children_after(&after_empty), Ok((1, 1)));
+    let upsert = format!(
+        "{start} INSERT {restore} WHERE 1 ON CONFLICT DO UPDATE SET id = NULL; DELETE FROM parent"
+    );
+    assert_eq!(children_after(&upsert), Ok((1, 0)));
+    let without_parent = start.replace("INSERT INTO new VALUES (1)", "");
+    for orphan in [
+        format!("{start} REPLACE INTO child SELECT n, 7 FROM saved"),
+        format!("{without_parent} REPLACE INTO child SELECT * FROM saved"),
+    ] {
+        let result = block_on(async {
+            let pool = single(":memory:").await;
+            migrator(&[TABLES, &orphan]).run(&pool).await
+        });
+        assert!(result.unwrap_err().to_string().contains("FOREIGN KEY"));
+    }
 }
 
 #[test]
@@ -385,13 +399,13 @@ fn a_restore_from_the_copy_of_an_earlier_step_adds_no_rows() {
 }
 
 #[test]
-fn a_restore_by_replace_keeps_the_grandchildren() {
+fn a_step_restores_the_grandchildren_that_its_replace_has_deleted() {
     let step = format!(
         "CREATE TABLE middle (id INTEGER PRIMARY KEY REFERENCES parent ON DELETE CASCADE);
          INSERT INTO middle VALUES (1); DROP TABLE child;
          CREATE TABLE child (id REFERENCES middle ON DELETE CASCADE); INSERT INTO child VALUES (1);
-         CREATE TABLE saved AS SELECT * FROM middle; {REBUILD}
-         REPLACE INTO middle SELECT * FROM saved"
+         CREATE TABLE saved AS SELECT * FROM middle; CREATE TABLE leaves AS SELECT * FROM child;
+         {REBUILD} REPLACE INTO middle SELECT * FROM saved; INSERT INTO child SELECT * FROM leaves"
     );
     assert_eq!(children_after(&step), Ok((1, 1)));
 }

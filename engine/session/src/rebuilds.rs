@@ -107,6 +107,19 @@ impl Rebuilds {
     ) -> Result<(), T::Error> {
         self.return_to(place);
         self.earlier.resize(place + 1, Arc::clone(&self.restores));
+        self.run_action(tx, place, context).await?;
+        if self.outline.is_last(place) {
+            Arc::make_mut(&mut self.restores).check_keys(tx).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_action<T: StepTransaction>(
+        &mut self,
+        tx: &T,
+        place: usize,
+        context: StepContext,
+    ) -> Result<(), T::Error> {
         match self.outline.action(place).clone() {
             Action::Drop { table, schema } => {
                 let mut keeps_children = context.keeps_children;
@@ -124,6 +137,10 @@ impl Rebuilds {
             }
             Action::Insert(table) if self.restores.has(place) => {
                 (Arc::make_mut(&mut self.restores).run(tx, &table, place)).await
+            }
+            Action::Commit => {
+                Arc::make_mut(&mut self.restores).check_keys(tx).await?;
+                tx.run_statement().await
             }
             Action::Rollback(start) => {
                 self.return_to(start);

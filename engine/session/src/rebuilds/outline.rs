@@ -32,6 +32,7 @@ pub(super) enum Action {
     },
     /// It undoes the statements from this place on.
     Rollback(usize),
+    Commit,
     Other,
 }
 
@@ -62,6 +63,10 @@ impl Outline {
 
     pub(super) fn action(&self, place: usize) -> &Action {
         &self.0[place].action
+    }
+
+    pub(super) fn is_last(&self, place: usize) -> bool {
+        place + 1 == self.0.len()
     }
 
     /// The name of the table with rows that replaces the one which is dropped at this place. It is
@@ -228,6 +233,7 @@ fn action_of(sql: &str) -> Option<Action> {
     let head = Vec::from_iter(tokens(sql).take_while(|word| *word != "(").take(12));
     let table = || name_after(head.iter().copied(), "TABLE");
     match &*first_keyword(sql).to_ascii_uppercase() {
+        "COMMIT" | "END" => Some(Action::Commit),
         "CREATE" => table().map(|(_, table)| Action::Create {
             table,
             has_rows: head.iter().any(|word| is_one_of(word, &["AS"])),

@@ -5,15 +5,18 @@
 //! already has, the insert is skipped. Otherwise it adds to them, unless it brings a whole plain
 //! copy of them. Then either result could be wrong, and the step's author has to decide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
-use super::{COLUMNS_IN_MAIN, StepTransaction, count, in_main, names, without_foreign_keys};
+use super::{
+    COLUMNS_IN_MAIN, DESCENDANTS, StepTransaction, count, in_main, names, without_foreign_keys,
+};
 
 const SAVEPOINT: &str = "ringlite_restore";
 const KEPT: &str = "temp.ringlite_kept_rows";
+const MISSING_PARENT: &str = "SELECT parent FROM pragma_foreign_key_check(?, 'main') LIMIT 1";
 const TRIGGER_TEXTS: &str = "
     SELECT sql FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
     WHERE type = 'trigger' AND lower(tbl_name) = ?";
@@ -52,17 +55,21 @@ enum Outcome {
     Skipped(i64),
 }
 
-/// The inserts that may restore kept rows, by their places.
 #[derive(Clone, Default)]
-pub(super) struct Restores(BTreeMap<usize, (Restore, Option<Outcome>)>);
+pub(super) struct Restores {
+    /// The inserts that may restore kept rows, by their places.
+    inserts: BTreeMap<usize, (Restore, Option<Outcome>)>,
+    /// The tables into which the open transaction has skipped an insert.
+    skipped: BTreeSet<String>,
+}
 
 impl Restores {
     pub(super) fn expect(&mut self, place: usize, restore: Restore) {
-        self.0.insert(place, (restore, None));
+        self.inserts.insert(place, (restore, None));
     }
 
     pub(super) fn has(&self, place: usize) -> bool {
-        self.0.contains_key(&place)
+        self.inserts.contains_key(&place)
     }
 
     /// Follows the drop at this place, which may have deleted the rows after all.
@@ -71,7 +78,7 @@ impl Restores {
         tx: &T,
         place: usize,
     ) -> Result<(), T::Error> {
-        let restores = self.0.values().map(|(restore, _)| restore);
+        let restores = self.inserts.values().map(|(restore, _)| restore);
         let kept = restores.filter(|it| it.drop == place);
         let kept = BTreeMap::from_iter(kept.map(|it| (it.child.clone(), it.rows_kept)));
         for (child, rows) in kept {
@@ -83,7 +90,8 @@ impl Restores {
     }
 
     fn forget(&mut self, child: &str) {
-        self.0.retain(|_, (restore, _)| restore.child != child);
+        self.inserts
+            .retain(|_, (restore, _)| restore.child != child);
     }
 
     /// Runs or skips the insert at this place.
@@ -93,29 +101,35 @@ impl Restores {
         table: &str,
         place: usize,
     ) -> Result<(), T::Error> {
-        let (restore, rows) = (&self.0[&place].0, count(tx, &in_main(table)).await?);
+        let (restore, rows) = (&self.inserts[&place].0, count(tx, &in_main(table)).await?);
         let (child, rows_due) = (restore.child.clone(), restore.rows_due);
         if rows < restore.rows_kept {
             // The step has deleted rows itself.
             self.forget(&child);
             return tx.run_statement().await;
         }
-        let outcome = match trial(tx, table, rows, restore).await? {
+        // Foreign keys are off, so that emptying the table does not reach its children.
+        let outcome = match without_foreign_keys(tx, trial(tx, table, rows, restore)).await? {
             Trial::Adds => {
                 tx.run_statement().await?;
                 let added = count(tx, &in_main(table)).await? - rows;
                 Outcome::Ran(if restore.is_from_plain_copy { added } else { 0 })
             }
-            Trial::Restores(rows) => Outcome::Skipped(rows),
+            Trial::Restores(rows) => {
+                self.skipped.insert(table.to_owned());
+                Outcome::Skipped(rows)
+            }
             Trial::Overwrites => {
                 self.forget(&child);
-                return tx.run_statement().await;
+                return self.overwrite(tx, table, place).await;
             }
             Trial::Unclear(problem) => return Err(unclear::<T>(table, place, problem)),
         };
-        self.0.entry(place).and_modify(|it| it.1 = Some(outcome));
+        self.inserts
+            .entry(place)
+            .and_modify(|it| it.1 = Some(outcome));
         let (mut rows_back, mut rows_copied, mut is_last) = (0, 0, true);
-        for (_, outcome) in self.0.values().filter(|(it, _)| it.child == child) {
+        for (_, outcome) in self.inserts.values().filter(|(it, _)| it.child == child) {
             match outcome {
                 Some(Outcome::Skipped(rows)) => rows_back += rows,
                 Some(Outcome::Ran(rows)) => rows_copied += rows,
@@ -132,6 +146,43 @@ impl Restores {
         }
         Ok(())
     }
+
+    /// Runs an insert that may replace kept rows. It must not delete what the step has restored.
+    async fn overwrite<T: StepTransaction>(
+        &self,
+        tx: &T,
+        table: &str,
+        place: usize,
+    ) -> Result<(), T::Error> {
+        let mut restored = Vec::new();
+        for name in names(tx, DESCENDANTS, table).await? {
+            if self.skipped.contains(&name) {
+                restored.push((count(tx, &in_main(&name)).await?, name));
+            }
+        }
+        tx.run_statement().await?;
+        for (rows, name) in restored {
+            if count(tx, &in_main(&name)).await? < rows {
+                let problem = format!("that would delete the restored rows of {name}");
+                return Err(unclear::<T>(table, place, &problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Before a commit, checks the foreign keys that the skipped inserts would have checked.
+    pub(super) async fn check_keys<T: StepTransaction>(&mut self, tx: &T) -> Result<(), T::Error> {
+        for table in std::mem::take(&mut self.skipped) {
+            if !names(tx, COLUMNS_IN_MAIN, &table).await?.is_empty()
+                && let Some(parent) = names(tx, MISSING_PARENT, &table).await?.pop()
+            {
+                return Err(T::rejection(format!(
+                    "it restores rows of {table} whose FOREIGN KEY has no match in {parent}"
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Tries the insert into a table with this many rows, and rolls it back.
@@ -141,14 +192,13 @@ async fn trial<T: StepTransaction>(
     rows: i64,
     restore: &Restore,
 ) -> Result<Trial, T::Error> {
-    let undo = format!("ROLLBACK TO {SAVEPOINT}");
     execute(tx, &format!("SAVEPOINT {SAVEPOINT}")).await?;
     let inserted = tx.run_statement().await;
     let added = match inserted {
         Ok(()) => Some(count(tx, &in_main(table)).await? - rows),
         Err(_) => None,
     };
-    if let Err(error) = execute(tx, &undo).await {
+    if let Err(error) = roll_back(tx).await {
         // The insert's error has ended the transaction.
         return inserted.and(Err(error));
     }
@@ -157,14 +207,14 @@ async fn trial<T: StepTransaction>(
     let trial = if is_partial && !adds_nothing && !restore.is_from_plain_copy {
         Trial::Adds
     } else if has_triggers(tx, table).await? {
-        Trial::Unclear("that might fire its triggers")
+        Trial::Unclear("a trigger of that table contains INSERT or DELETE")
     } else {
         match trial_in_emptied(tx, table).await? {
             Trial::Restores(_) | Trial::Unclear(_) if adds_nothing => Trial::Overwrites,
             trial => trial,
         }
     };
-    execute(tx, &undo).await?;
+    roll_back(tx).await?;
     execute(tx, &format!("RELEASE {SAVEPOINT}")).await?;
     Ok(match trial {
         Trial::Unclear(_) if is_partial || !restore.is_from_plain_copy => Trial::Adds,
@@ -176,9 +226,13 @@ async fn trial<T: StepTransaction>(
 async fn trial_in_emptied<T: StepTransaction>(tx: &T, table: &str) -> Result<Trial, T::Error> {
     let (columns, table) = (names(tx, COLUMNS_IN_MAIN, table).await?, in_main(table));
     execute(tx, &format!("CREATE TABLE {KEPT} AS SELECT * FROM {table}")).await?;
-    without_foreign_keys(tx, execute(tx, &format!("DELETE FROM {table}"))).await?;
+    execute(tx, &format!("DELETE FROM {table}")).await?;
     match tx.run_statement().await {
-        Err(error) if T::violates_constraint(&error) => return Ok(Trial::Adds),
+        Err(error) if T::violates_constraint(&error) => {
+            // This fails if the error has ended the transaction.
+            let undone = roll_back(tx).await;
+            return undone.map(|()| Trial::Adds).map_err(|_| error);
+        }
         result => result?,
     }
     // Equal rows are numbered, so that each has to match a row of its own.
@@ -199,6 +253,10 @@ async fn trial_in_emptied<T: StepTransaction>(tx: &T, table: &str) -> Result<Tri
 async fn has_triggers<T: StepTransaction>(tx: &T, table: &str) -> Result<bool, T::Error> {
     let may_fire = |sql: &String| tokens(sql).any(|word| is_one_of(word, &["INSERT", "DELETE"]));
     Ok(names(tx, TRIGGER_TEXTS, table).await?.iter().any(may_fire))
+}
+
+async fn roll_back<T: StepTransaction>(tx: &T) -> Result<(), T::Error> {
+    execute(tx, &format!("ROLLBACK TO {SAVEPOINT}")).await
 }
 
 async fn execute<T: StepTransaction>(tx: &T, sql: &str) -> Result<(), T::Error> {

@@ -337,6 +337,42 @@ fn a_restore_that_expects_the_kept_rows_is_checked_and_followed_as_usual() {
 }
 
 #[test]
+fn a_skipped_restore_ends_as_in_sqlite_or_fails() {
+    let start = "CREATE TABLE tree (n INTEGER PRIMARY KEY, id REFERENCES parent ON DELETE CASCADE,
+            up UNIQUE REFERENCES tree);
+        CREATE TABLE leaf (n REFERENCES tree ON DELETE CASCADE);
+        INSERT INTO tree VALUES (1, 1, NULL), (2, 1, 1); INSERT INTO leaf VALUES (2);
+        CREATE TABLE saved AS SELECT * FROM tree; CREATE TABLE leaves AS SELECT * FROM leaf;";
+    let restore = "INTO tree SELECT * FROM saved";
+    let levels =
+        format!("{start} {REBUILD} INSERT {restore} WHERE n = 1; INSERT {restore} WHERE up");
+    assert_eq!(children_after(&levels), Ok((1, 1)));
+    let children_first = format!(
+        "{start} PRAGMA defer_foreign_keys = ON; {REBUILD}
+         INSERT INTO leaf SELECT * FROM leaves; REPLACE {restore}"
+    );
+    let without_parent = REBUILD.replace("INSERT INTO new VALUES (1)", "");
+    let orphans = format!("{start} {without_parent} INSERT {restore}");
+    let ends_transaction = format!(
+        "{start} {REBUILD} INSERT OR ROLLBACK INTO tree SELECT n, id, 1 FROM saved WHERE true
+         ON CONFLICT (n) DO NOTHING"
+    );
+    for (step, expected) in [
+        (children_first, "delete the restored rows of leaf"),
+        (format!("{orphans}; COMMIT; BEGIN"), "no match in parent"),
+        (orphans, "no match in parent"),
+        (ends_transaction, "UNIQUE"),
+    ] {
+        let result = block_on(async {
+            let pool = single(":memory:").await;
+            migrator(&[TABLES, &step]).run(&pool).await
+        });
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains(expected), "{step}: {error}");
+    }
+}
+
+#[test]
 fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3() {
     let save = "CREATE TABLE saved AS SELECT * FROM child;";
     let restore = "INSERT INTO child SELECT * FROM saved;";

@@ -138,6 +138,11 @@ impl Rebuilds {
             Action::Insert(table) if self.restores.has(place) => {
                 (Arc::make_mut(&mut self.restores).run(tx, &table, place)).await
             }
+            Action::Insert(table) => self.restores.insert(tx, &table, place).await,
+            Action::Rename { from, to } => {
+                Arc::make_mut(&mut self.restores).rename(&from, &to);
+                tx.run_statement().await
+            }
             Action::Commit => {
                 Arc::make_mut(&mut self.restores).check_keys(tx).await?;
                 tx.run_statement().await
@@ -166,6 +171,7 @@ impl Rebuilds {
     ) -> Result<(), T::Error> {
         let parent = self.outline.replacement(place).unwrap_or(table);
         let descendants = names(tx, DESCENDANTS, table).await?;
+        Arc::make_mut(&mut self.restores).keep(&descendants);
         let emptied = [&descendants[..], &[table.to_owned()]].concat();
         for child in descendants {
             let inserts = self.outline.restores(place, parent, &child);

@@ -16,7 +16,10 @@ use super::{
 
 const SAVEPOINT: &str = "ringlite_restore";
 const KEPT: &str = "temp.ringlite_kept_rows";
-const MISSING_PARENT: &str = "SELECT parent FROM pragma_foreign_key_check(?, 'main') LIMIT 1";
+/// The commit itself deals with the children of a table that is dropped for good.
+const PARENT_WITHOUT_MATCH: &str = "
+    SELECT parent FROM pragma_foreign_key_check(?, 'main')
+    WHERE lower(parent) IN (SELECT lower(name) FROM main.sqlite_schema) LIMIT 1";
 const TRIGGER_TEXTS: &str = "
     SELECT sql FROM (SELECT * FROM main.sqlite_schema UNION ALL SELECT * FROM temp.sqlite_schema)
     WHERE type = 'trigger' AND lower(tbl_name) = ?";
@@ -61,11 +64,26 @@ pub(super) struct Restores {
     inserts: BTreeMap<usize, (Restore, Option<Outcome>)>,
     /// The tables into which the open transaction has skipped an insert.
     skipped: BTreeSet<String>,
+    /// The tables that may have rows which they would not have in SQLite.
+    kept: BTreeSet<String>,
 }
 
 impl Restores {
     pub(super) fn expect(&mut self, place: usize, restore: Restore) {
         self.inserts.insert(place, (restore, None));
+    }
+
+    /// Notes the tables that a drop would have reached in SQLite.
+    pub(super) fn keep(&mut self, tables: &[String]) {
+        self.kept.extend(tables.iter().cloned());
+    }
+
+    pub(super) fn rename(&mut self, from: &str, to: &str) {
+        for tables in [&mut self.skipped, &mut self.kept] {
+            if tables.remove(from) {
+                tables.insert(to.to_owned());
+            }
+        }
     }
 
     pub(super) fn has(&self, place: usize) -> bool {
@@ -111,7 +129,7 @@ impl Restores {
         // Foreign keys are off, so that emptying the table does not reach its children.
         let outcome = match without_foreign_keys(tx, trial(tx, table, rows, restore)).await? {
             Trial::Adds => {
-                tx.run_statement().await?;
+                self.insert(tx, table, place).await?;
                 let added = count(tx, &in_main(table)).await? - rows;
                 Outcome::Ran(if restore.is_from_plain_copy { added } else { 0 })
             }
@@ -121,7 +139,7 @@ impl Restores {
             }
             Trial::Overwrites => {
                 self.forget(&child);
-                return self.overwrite(tx, table, place).await;
+                return self.insert(tx, table, place).await;
             }
             Trial::Unclear(problem) => return Err(unclear::<T>(table, place, problem)),
         };
@@ -138,6 +156,7 @@ impl Restores {
         }
         if rows_back >= rows_due {
             // The restore is complete, so later inserts add to it.
+            self.kept.remove(table);
             self.forget(&child);
         } else if rows_back + rows_copied >= rows_due {
             return Err(unclear::<T>(table, place, "its parts would duplicate them"));
@@ -147,15 +166,18 @@ impl Restores {
         Ok(())
     }
 
-    /// Runs an insert that may replace kept rows. It must not delete what the step has restored.
-    async fn overwrite<T: StepTransaction>(
+    /// Runs an insert. If it replaces kept rows, that must not delete what the step has restored.
+    pub(super) async fn insert<T: StepTransaction>(
         &self,
         tx: &T,
         table: &str,
         place: usize,
     ) -> Result<(), T::Error> {
+        if self.skipped.is_empty() || !self.kept.contains(table) {
+            return tx.run_statement().await;
+        }
         let mut restored = Vec::new();
-        for name in names(tx, DESCENDANTS, table).await? {
+        for name in [names(tx, DESCENDANTS, table).await?, vec![table.to_owned()]].concat() {
             if self.skipped.contains(&name) {
                 restored.push((count(tx, &in_main(&name)).await?, name));
             }
@@ -174,7 +196,7 @@ impl Restores {
     pub(super) async fn check_keys<T: StepTransaction>(&mut self, tx: &T) -> Result<(), T::Error> {
         for table in std::mem::take(&mut self.skipped) {
             if !names(tx, COLUMNS_IN_MAIN, &table).await?.is_empty()
-                && let Some(parent) = names(tx, MISSING_PARENT, &table).await?.pop()
+                && let Some(parent) = names(tx, PARENT_WITHOUT_MATCH, &table).await?.pop()
             {
                 return Err(T::rejection(format!(
                     "it restores rows of {table} whose FOREIGN KEY has no match in {parent}"

@@ -349,16 +349,36 @@ fn a_skipped_restore_ends_as_in_sqlite_or_fails() {
     assert_eq!(children_after(&levels), Ok((1, 1)));
     let children_first = format!(
         "{start} PRAGMA defer_foreign_keys = ON; {REBUILD}
-         INSERT INTO leaf SELECT * FROM leaves; REPLACE {restore}"
+         INSERT INTO leaf SELECT * FROM leaves; REPLACE"
     );
+    let second_parent = format!(
+        "CREATE TABLE gone (n INTEGER PRIMARY KEY); INSERT INTO gone VALUES (1);
+         ALTER TABLE child ADD n REFERENCES gone ON DELETE SET NULL; UPDATE child SET n = 1;
+         CREATE TABLE saved AS SELECT * FROM child; {REBUILD}
+         INSERT INTO child SELECT * FROM saved; DROP TABLE gone"
+    );
+    assert_eq!(children_after(&second_parent), Ok((1, 1)));
     let without_parent = REBUILD.replace("INSERT INTO new VALUES (1)", "");
     let orphans = format!("{start} {without_parent} INSERT {restore}");
     let ends_transaction = format!(
         "{start} {REBUILD} INSERT OR ROLLBACK INTO tree SELECT n, id, 1 FROM saved WHERE true
          ON CONFLICT (n) DO NOTHING"
     );
+    let deletes = "delete the restored rows of leaf";
     for (step, expected) in [
-        (children_first, "delete the restored rows of leaf"),
+        (format!("{children_first} {restore}"), deletes),
+        (
+            format!("{children_first} {restore} UNION VALUES (3, 1, 2)"),
+            deletes,
+        ),
+        (
+            format!("{children_first} INTO tree VALUES (2, 1, 1)"),
+            deletes,
+        ),
+        (
+            format!("{orphans}; ALTER TABLE tree RENAME TO wood"),
+            "no match in parent",
+        ),
         (format!("{orphans}; COMMIT; BEGIN"), "no match in parent"),
         (orphans, "no match in parent"),
         (ends_transaction, "UNIQUE"),

@@ -78,9 +78,10 @@ impl Restores {
         self.kept.extend(tables.iter().cloned());
     }
 
+    /// The old name stays too, because the step may copy the rows to a new table of that name.
     pub(super) fn rename(&mut self, from: &str, to: &str) {
         for tables in [&mut self.skipped, &mut self.kept] {
-            if tables.remove(from) {
+            if tables.contains(from) {
                 tables.insert(to.to_owned());
             }
         }
@@ -124,7 +125,7 @@ impl Restores {
         if rows < restore.rows_kept {
             // The step has deleted rows itself.
             self.forget(&child);
-            return tx.run_statement().await;
+            return self.insert(tx, table, place).await;
         }
         // Foreign keys are off, so that emptying the table does not reach its children.
         let outcome = match without_foreign_keys(tx, trial(tx, table, rows, restore)).await? {

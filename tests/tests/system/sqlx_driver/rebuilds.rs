@@ -364,6 +364,10 @@ fn a_skipped_restore_ends_as_in_sqlite_or_fails() {
         "{start} {REBUILD} INSERT OR ROLLBACK INTO tree SELECT n, id, 1 FROM saved WHERE true
          ON CONFLICT (n) DO NOTHING"
     );
+    let after = |sql| children_first.replace("REPLACE", &format!("{sql}; REPLACE {restore}"));
+    let rebuild_leaf = "ALTER TABLE leaf RENAME TO old;
+        CREATE TABLE leaf (n REFERENCES tree ON DELETE CASCADE);
+        INSERT INTO leaf SELECT * FROM old; DROP TABLE old";
     let deletes = "delete the restored rows of leaf";
     for (step, expected) in [
         (format!("{children_first} {restore}"), deletes),
@@ -380,6 +384,8 @@ fn a_skipped_restore_ends_as_in_sqlite_or_fails() {
             "no match in parent",
         ),
         (format!("{orphans}; COMMIT; BEGIN"), "no match in parent"),
+        (after("DELETE FROM tree WHERE n = 1"), deletes),
+        (after(rebuild_leaf), deletes),
         (orphans, "no match in parent"),
         (ends_transaction, "UNIQUE"),
     ] {

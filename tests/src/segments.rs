@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: usize = 4096;
 const MAGIC: &[u8] = b"RLRECORD";
+const KIND_AT: usize = 10;
+const KIND_CONFIGURATION: u8 = 4;
 const INDEX_AT: usize = 40;
 const PAYLOAD_BYTES_AT: usize = 96;
 const PAYLOAD_AT: usize = 144;
@@ -24,6 +26,8 @@ pub struct Record {
     pub offset: u64,
     /// The length of its payload.
     pub payload_bytes: usize,
+    /// Whether its entry is a configuration.
+    pub is_configuration: bool,
 }
 
 impl Record {
@@ -97,6 +101,7 @@ pub fn records(data: &Path) -> Vec<Record> {
                 path: path.clone(),
                 offset,
                 payload_bytes: u32::from_le_bytes(length.unwrap_or_default()) as usize,
+                is_configuration: block[KIND_AT] == KIND_CONFIGURATION,
             });
         }
     }

@@ -355,16 +355,20 @@ fn a_hard_state_with_one_good_copy_is_used_and_with_none_refused() {
 fn a_record_that_was_durable_and_is_damaged_is_named_and_never_cut() {
     let directory = directory();
     let (mut cluster, mut client) = one_node(directory.path());
-    // What the node tells of itself is a change of the members. Were it behind the damage, the node
-    // would not know that it is alone.
-    let deadline = Instant::now() + LIMIT;
-    while client.status().unwrap()["members"][0]["joined"] != true {
+    // The node's introduction and the rise of its format level each change the configuration. Were
+    // one behind the damage, the node would not know that it is alone.
+    let (data, deadline) = (cluster.data_of(1), Instant::now() + LIMIT);
+    let configurations = || {
+        segments::records(&data)
+            .into_iter()
+            .filter(|it| it.is_configuration)
+    };
+    while configurations().count() < 2 {
         assert!(Instant::now() < deadline, "it does not introduce itself");
         std::thread::sleep(Duration::from_millis(10));
     }
     insert(&mut client, 0..20);
     // After a rest the node notes that the last record is durable, too.
-    let data = cluster.data_of(1);
     while segments::records(&data).last().unwrap().index > segments::durable_mark(&data) {
         assert!(Instant::now() < deadline, "it notes nothing");
         std::thread::sleep(Duration::from_millis(10));

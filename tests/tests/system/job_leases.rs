@@ -5,7 +5,7 @@ use ringlite_tests::nodes::{Nodes, wait_until};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const GUIDE: &str = include_str!("../../../docs/guides/job-leases.md");
-const TAKEN_OVER: &str = "the lease was taken over";
+const NOT_HELD: &str = "the lease is not held";
 /// The duration of a lease that outlasts the test.
 const LONG_SECONDS: u32 = 3600;
 
@@ -80,10 +80,9 @@ fn a_worker_whose_lease_was_taken_over_commits_nothing() {
         acquire(&mut new, LONG_SECONDS).ok_or_else(String::new)
     });
     assert_eq!(token, 2);
-    for result in [write(&mut old, 1, LONG_SECONDS), release(&mut old, 1)] {
-        let error = result.unwrap_err();
-        assert!(error.to_string().contains(TAKEN_OVER), "{error}");
-    }
+    let error = write(&mut old, 1, LONG_SECONDS).unwrap_err();
+    assert!(error.to_string().contains(NOT_HELD), "{error}");
+    release(&mut old, 1).unwrap();
     // Ignoring the error does not help: the check and the COMMIT both fail.
     let transaction = sql("Write under the lease", 1, LONG_SECONDS);
     let succeeds = |statement: &str| old.execute(statement, &[]).is_ok();
@@ -94,7 +93,33 @@ fn a_worker_whose_lease_was_taken_over_commits_nothing() {
     write(&mut new, 2, LONG_SECONDS).unwrap();
     assert_eq!(integers(&mut new, "SELECT * FROM invoice"), [1, 1, 2]);
     release(&mut new, 2).unwrap();
-    assert_eq!(acquire(&mut old, LONG_SECONDS), Some(3));
+    // A late renewal does not revive a lease that was released.
+    write(&mut new, 2, LONG_SECONDS).unwrap_err();
+    assert_eq!(acquire(&mut old, LONG_SECONDS), Some(4));
+}
+
+#[test]
+fn a_wrong_or_missing_parameter_commits_nothing() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let mut client = connect(&nodes);
+    create_tables(&mut client);
+    assert_eq!(acquire(&mut client, LONG_SECONDS), Some(1));
+    let transaction = sql("Write under the lease", 1, LONG_SECONDS);
+    for wrong in [
+        "'billing', NULL",
+        "'billing', ''",
+        "'billing', 2",
+        "'bill', 1",
+        "NULL, 1",
+    ] {
+        let transaction = transaction.replace("'billing', 1", wrong);
+        let succeeds = |statement: &str| client.execute(statement, &[]).is_ok();
+        let results: Vec<bool> = transaction.lines().map(succeeds).collect();
+        assert_eq!(results, [true, true, false, false], "{wrong}");
+    }
+    write(&mut client, 1, LONG_SECONDS).unwrap();
+    assert_eq!(integers(&mut client, "SELECT count(*) FROM invoice"), [1]);
 }
 
 #[test]

@@ -94,6 +94,9 @@ pub(crate) enum RestoreError {
     /// It has not happened.
     #[error("{0}")]
     NotDone(#[from] ClientError),
+    /// The database exists, and was not to be replaced.
+    #[error("{0}: choose another name, or use `ringlite restore --replace`")]
+    Exists(String),
     /// Nobody knows whether it has happened.
     #[error(
         "the file was sent, but the final response was lost: the restore may or may not have \
@@ -275,6 +278,11 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         };
         if is_sent && (error.is_outcome_unknown() || error.is_connection_lost()) {
             return Err(RestoreError::OutcomeUnknown(error));
+        }
+        if let ClientError::Failure { message, .. } = &error
+            && message.ends_with("already exists")
+        {
+            return Err(RestoreError::Exists(message.clone()));
         }
         if attempts_left == 0 || !is_worth_repeating(&error) {
             return Err(error.into());

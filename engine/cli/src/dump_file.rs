@@ -29,7 +29,8 @@ pub(super) fn is_dump(path: &Path) -> bool {
     let text = File::open(path).and_then(|file| TextFile::new(file, None));
     // Whoever opens it as a database tells what is wrong with it.
     drop(text.and_then(|text| text.take(START_BYTES).read_to_end(&mut start)));
-    let start = String::from_utf8_lossy(&start);
+    // A dump with CR line ends is a dump too, and loading it explains the problem.
+    let start = String::from_utf8_lossy(&start).replace('\r', "\n");
     let first = tokens(&start).next().unwrap_or_default();
     ["PRAGMA", "BEGIN", "CREATE"].contains(&first.to_ascii_uppercase().as_str())
 }

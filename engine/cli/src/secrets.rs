@@ -20,7 +20,7 @@ pub(super) fn read(path: &Path) -> Result<String, FatalError> {
         // The path may be the password.
         Err(_) => format!(
             "cannot open the password file: {error}; pass the path of a file, not the password \
-             itself"
+             itself. A relative path starts in the current directory"
         ),
     })?;
     let line = text.strip_suffix('\n').unwrap_or(&text);

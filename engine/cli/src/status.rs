@@ -26,12 +26,10 @@ const PRINTED_TOTALS_MAX: usize = 10;
 const PRINTED_CHARACTERS_MAX: usize = 150;
 
 /// The status of the first node in a comma-separated list that responds, with the leader's view of
-/// the members and a probe of each.
+/// the members and a probe of each. It warns if a node in the list is in another cluster.
 pub(crate) fn collect(list: &str) -> Result<NodeStatus, ClientError> {
-    let mut addresses = list
-        .split(',')
-        .map(str::trim)
-        .filter(|address| !address.is_empty());
+    let listed = list.split(',').map(str::trim);
+    let mut addresses = listed.filter(|address| !address.is_empty());
     let mut address = addresses.next().unwrap_or(list);
     let mut status = loop {
         match request(address, STATUS_TIMEOUT) {
@@ -51,14 +49,29 @@ pub(crate) fn collect(list: &str) -> Result<NodeStatus, ClientError> {
             own.extend(work.filter(|work| work.stage != LongWork::CHECKPOINTING));
         }
     }
-    let responses = thread::scope(|scope| {
-        let members = status.first.members.iter();
-        let probes = members.map(|it| scope.spawn(|| request(&it.address, MEMBER_TIMEOUT).ok()));
-        let probes = Vec::from_iter(probes).into_iter();
-        Vec::from_iter(probes.filter_map(|probe| probe.join().ok()?))
-    });
-    status.add_probes(&responses);
+    let members = Vec::from_iter(status.first.members.iter().map(|it| &*it.address));
+    let others = Vec::from_iter(addresses.filter(|address| !members.contains(address)));
+    let responses = probe(&members);
+    for (other, response) in others.iter().zip(probe(&others)) {
+        if response.is_some_and(|response| !status.may_share_cluster(&response)) {
+            status.warnings.push(format!(
+                "{other} belongs to another cluster than {address}, so a client with both \
+                 addresses may write to either. Was a node started without --join?"
+            ));
+        }
+    }
+    status.add_probes(&Vec::from_iter(responses.into_iter().flatten()));
     Ok(status)
+}
+
+/// Requests the status of these nodes concurrently.
+fn probe(addresses: &[&str]) -> Vec<Option<NodeStatus>> {
+    thread::scope(|scope| {
+        let addresses = addresses.iter();
+        let probes = addresses.map(|it| scope.spawn(|| request(it, MEMBER_TIMEOUT).ok()));
+        let probes = Vec::from_iter(probes).into_iter();
+        Vec::from_iter(probes.map(|probe| probe.join().ok()?))
+    })
 }
 
 fn request(address: &str, timeout: Duration) -> Result<NodeStatus, ClientError> {

@@ -213,6 +213,11 @@ fn note(tried: &mut Vec<TriedAddress>, address: &str, outcome: &str) {
 /// The error's message without the address, which is printed before it.
 fn describe(error: &ClientError) -> String {
     match error {
+        ClientError::Io {
+            action: "resolve",
+            address,
+            ..
+        } if !address.contains(':') => "it has no port: write HOST:PORT".to_owned(),
         ClientError::Io { action, source, .. } => format!("cannot {action} it: {source}"),
         other => other.to_string(),
     }

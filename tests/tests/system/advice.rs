@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use ringlite::{Client, Value};
+use ringlite::{Client, ClientOptions, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -370,4 +371,49 @@ fn a_truncated_file_is_rejected_and_the_right_one_can_be_put_back() {
     assert!(refusal_of_recovery(&data).contains("needs no recovery"));
     nodes.restart(0);
     assert_has_row(&nodes);
+}
+
+#[test]
+fn the_status_warns_about_an_address_of_another_cluster() {
+    let directories = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let clusters = (directories.each_ref()).map(|it| cluster(it.path(), [1, 0, 0], &[]));
+    let [first, second] = clusters.each_ref().map(|it| &it.nodes[0].address);
+    for (other, warns) in [(first, false), (second, true)] {
+        let mut status = Command::new(PROGRAM);
+        let output = status
+            .args(["cluster", "status", &format!("{first},{other}")])
+            .output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert_eq!(text.contains("belongs to another cluster"), warns, "{text}");
+    }
+}
+
+#[test]
+fn a_restore_that_fails_names_the_remedy() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = cluster(directory.path(), [1, 0, 0], &[]);
+    for (dump, words) in [
+        ("CREATE TABLE u (a);", "--replace"),
+        ("-- dump\rCREATE TABLE u (a);\r", "carriage return"),
+    ] {
+        let file = directory.path().join("dump.sql");
+        fs::write(&file, dump).unwrap();
+        let mut restore = Command::new(PROGRAM);
+        restore.args(["restore", &nodes.nodes[0].address, "app"]);
+        let error = String::from_utf8(restore.arg(file).output().unwrap().stderr).unwrap();
+        assert!(error.contains(words), "{error}");
+    }
+    assert_has_row(&nodes);
+}
+
+#[test]
+fn an_address_without_a_port_is_explained() {
+    let options = ClientOptions {
+        find_leader_timeout: Duration::from_millis(200),
+        ..ClientOptions::default()
+    };
+    let error = Client::connect(&["localhost".to_owned()], options)
+        .map(drop)
+        .unwrap_err();
+    assert!(error.to_string().contains("write HOST:PORT"), "{error}");
 }

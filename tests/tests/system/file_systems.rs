@@ -172,7 +172,15 @@ fn a_node_starts_on_a_full_disk_right_after_a_restore_and_the_reuse_of_a_name() 
     // A later entry records these as committed, so that the start replays them.
     write(&nodes, "app", "DELETE FROM t");
     nodes.kill(0);
-    std::fs::remove_file(nodes.nodes[0].data.join("shard-0/reserve-ballast")).unwrap();
+    // After a kill between the two copies of the manifest, a start does need free space.
+    let shard = nodes.nodes[0].data.join("shard-0");
+    let manifest = |copy| std::fs::read(shard.join("manifest").with_extension(copy)).unwrap();
+    for _ in (0..5).take_while(|_| manifest("a") != manifest("b")) {
+        nodes.restart(0);
+        write(&nodes, "app", "DELETE FROM t");
+        nodes.kill(0);
+    }
+    std::fs::remove_file(shard.join("reserve-ballast")).unwrap();
     share_blocks(&disk);
     let filler = disk.fill(0);
     nodes.restart(0);

@@ -162,6 +162,8 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             ShardCommand::Read { reply, .. } => {
                 drop(reply.send(Err(Error::NotLeader { leader: None })));
             }
+            // Without a reply the caller would take the node for stopped, instead of retrying.
+            ShardCommand::AwaitRestoreWrites(reply) => _ = reply.send(()),
             ShardCommand::Abandoned(_)
             | ShardCommand::CancelRead(_)
             | ShardCommand::CloseSession(_)
@@ -180,7 +182,6 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::HasBeenUsed(_)
             | ShardCommand::PinDatabases(..)
             | ShardCommand::TermAt(..)
-            | ShardCommand::AwaitRestoreWrites(_)
             | ShardCommand::CheckNewcomer { .. }
             // A shard reads that state when it starts.
             | ShardCommand::PermissionsChanged
@@ -281,5 +282,20 @@ async fn back_up(
     };
     if let Err(error) = copied.await {
         let _ = chunks.send_async(Err(error)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_that_is_still_starting_does_not_seem_stopped_to_a_restore() {
+        let ((commands, received), (reply, response)) = (executor::channel(), flume::bounded(1));
+        for command in [ShardCommand::AwaitRestoreWrites(reply), ShardCommand::Stop] {
+            assert!(commands.send(command).is_ok());
+        }
+        executor::run_for_test(async move { reject_until_stopped(&received).await });
+        assert_eq!(response.try_recv(), Ok(()));
     }
 }

@@ -6,7 +6,7 @@ use futures_lite::future::block_on;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
-use ringlite_session::{Rebuilds, StepContext, StepTransaction};
+use ringlite_session::{Rebuilds, StepTransaction};
 use ringlite_syntax::statement_text::statement_texts;
 use rusqlite::ffi;
 
@@ -109,16 +109,9 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
 
 /// It is asynchronous only because sqlx's driver shares [`Rebuilds`].
 async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
-    let context = StepContext {
-        // SQLite would ignore the step's own PRAGMAs, since they are within a transaction.
-        expects_cascades: tx.query_as::<bool>("PRAGMA foreign_keys", ())? == [true],
-        keeps_children: false,
-    };
-    let mut rebuilds = Rebuilds::new(statement_texts(sql));
+    let rebuilds = Rebuilds::new(statement_texts(sql));
     for (place, statement) in statement_texts(sql).enumerate() {
-        rebuilds
-            .run(&Step { tx, statement }, place, context)
-            .await?;
+        rebuilds.run(&Step { tx, statement }, place, false).await?;
     }
     Ok(())
 }
@@ -140,12 +133,12 @@ impl StepTransaction for Step<'_> {
         Ok(rows.concat())
     }
 
-    fn violates_constraint(error: &Error) -> bool {
-        error.code() & 0xff == ffi::SQLITE_CONSTRAINT
+    fn cause(error: &Error) -> Option<&Error> {
+        Some(error)
     }
 
-    fn rejection(reason: String) -> Error {
-        Error::misuse(ffi::SQLITE_ABORT, reason)
+    fn error(cause: Error) -> Error {
+        cause
     }
 }
 

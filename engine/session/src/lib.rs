@@ -71,7 +71,7 @@ pub use machine::{Attempted, Failure, RecordedSettings, WriteId, only_disables_f
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;
-pub use rebuilds::{Rebuilds, StepContext, StepTransaction};
+pub use rebuilds::{Rebuilds, StepTransaction};
 pub use route::{Route, Step};
 pub use router::Router;
 pub use session::{InterruptHandle, Session};

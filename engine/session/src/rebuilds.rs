@@ -1,34 +1,21 @@
 //! Runs the statements of a migration step that rebuilds a table with children.
 //!
 //! The session's settings decide whether a `DROP TABLE` keeps the child rows, unless the step has
-//! renamed the table first. The step may also restore the rows from a copy: see [`restore`].
+//! renamed the table first. No other statement is changed or skipped, because the text of a step
+//! cannot show whether an insert is meant to restore the kept rows or to add to them.
 
 mod outline;
-mod restore;
-mod rollbacks;
 
-use std::sync::Arc;
-
+use ringlite_replica::Error;
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
+use rusqlite::ffi;
 
 use self::outline::{Action, Outline};
-use self::restore::{Restore, Restores};
 
 const FOREIGN_KEYS: &str = "foreign_keys";
-/// The tables that a deletion from the table `?1` reaches by cascade.
-const DESCENDANTS: &str = r#"
-    WITH RECURSIVE reached (name) AS (
-        VALUES (?1)
-        UNION SELECT lower(child.name)
-        FROM reached, main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
-        WHERE child.type = 'table' AND on_delete = 'CASCADE' AND lower("table") = reached.name
-    )
-    SELECT name FROM reached WHERE name <> ?1"#;
-/// Pairs of a parent and a column.
-const CASCADING_KEYS: &str = r#"
-    SELECT lower("table"), "from" FROM pragma_foreign_key_list(?, 'main')
-    WHERE on_delete = 'CASCADE'"#;
+const CASCADING_KEYS: &str =
+    r#"SELECT "from" FROM pragma_foreign_key_list(?, 'main') WHERE on_delete = 'CASCADE'"#;
 const CHILDREN: &str = r#"
     SELECT lower(child.name)
     FROM main.sqlite_schema AS child, pragma_foreign_key_list(child.name, 'main')
@@ -43,7 +30,7 @@ pub trait StepTransaction {
     /// The error of its front end.
     type Error;
 
-    /// Runs the step's statement. It may be called again after a rollback to a savepoint.
+    /// Runs the step's statement.
     fn run_statement(&self) -> impl Future<Output = Result<(), Self::Error>>;
 
     /// Runs another statement, and returns the values of all its rows.
@@ -53,28 +40,16 @@ pub trait StepTransaction {
         parameters: Vec<Value>,
     ) -> impl Future<Output = Result<Vec<Value>, Self::Error>>;
 
-    /// Whether a statement has failed with `SQLITE_CONSTRAINT`.
-    fn violates_constraint(error: &Self::Error) -> bool;
+    /// Ringlite's error within one of the front end.
+    fn cause(error: &Self::Error) -> Option<&Error>;
 
-    /// The error with which the step fails for this reason.
-    fn rejection(reason: String) -> Self::Error;
-}
-
-/// The circumstances in which a statement of a step runs.
-#[derive(Clone, Copy, Debug)]
-pub struct StepContext {
-    /// Whether the step may count on a `DROP TABLE` to delete child rows.
-    pub expects_cascades: bool,
-    /// Whether a `DROP TABLE` runs with foreign keys off.
-    pub keeps_children: bool,
+    /// The front end's error with this cause.
+    fn error(cause: Error) -> Self::Error;
 }
 
 /// Runs the statements of a step.
 pub struct Rebuilds {
     outline: Outline,
-    restores: Arc<Restores>,
-    /// What `restores` was before each statement that has run.
-    earlier: Vec<Arc<Restores>>,
 }
 
 impl Rebuilds {
@@ -82,8 +57,6 @@ impl Rebuilds {
     pub fn new<'a>(statements: impl Iterator<Item = &'a str>) -> Self {
         Self {
             outline: Outline::new(statements),
-            restores: Arc::default(),
-            earlier: Vec::new(),
         }
     }
 
@@ -95,103 +68,57 @@ impl Rebuilds {
         }
     }
 
-    /// Runs the statement at this place: the next one, or an earlier one to retry a transaction.
+    /// Runs the statement at this place. With `keeps_children`, a `DROP TABLE` runs with foreign
+    /// keys off.
     ///
     /// # Errors
     /// Those of the transaction, or a rejection of the step. Either way it must be rolled back.
     pub async fn run<T: StepTransaction>(
-        &mut self,
+        &self,
         tx: &T,
         place: usize,
-        context: StepContext,
+        keeps_children: bool,
     ) -> Result<(), T::Error> {
-        self.return_to(place);
-        self.earlier.resize(place + 1, Arc::clone(&self.restores));
-        self.run_action(tx, place, context).await?;
-        if self.outline.is_last(place) {
-            Arc::make_mut(&mut self.restores).check_keys(tx).await?;
-        }
-        Ok(())
-    }
-
-    async fn run_action<T: StepTransaction>(
-        &mut self,
-        tx: &T,
-        place: usize,
-        context: StepContext,
-    ) -> Result<(), T::Error> {
-        match self.outline.action(place).clone() {
+        match self.outline.action(place) {
             Action::Drop { table, schema } => {
-                let mut keeps_children = context.keeps_children;
-                if is_in_main(tx, schema.as_deref(), &table).await? {
-                    if context.expects_cascades {
-                        self.expect_restores(tx, place, &table).await?;
-                    }
-                    keeps_children |= self.redirect_if_renamed(tx, place, &table).await?;
+                let is_redirected = is_in_main(tx, schema.as_deref(), table).await?
+                    && self.redirect_if_renamed(tx, place, table).await?;
+                match keeps_children || is_redirected {
+                    true => run_without_foreign_keys(tx).await,
+                    false => tx.run_statement().await,
                 }
-                match keeps_children {
-                    true => without_foreign_keys(tx, tx.run_statement()).await?,
-                    false => tx.run_statement().await?,
-                }
-                (Arc::make_mut(&mut self.restores).forget_deleted(tx, place)).await
             }
-            Action::Insert(table) if self.restores.has(place) => {
-                (Arc::make_mut(&mut self.restores).run(tx, &table, place)).await
-            }
-            Action::Insert(table) => self.restores.insert(tx, &table, place).await,
-            Action::Rename { from, to } => {
-                Arc::make_mut(&mut self.restores).rename(&from, &to);
-                tx.run_statement().await
-            }
-            Action::Commit => {
-                Arc::make_mut(&mut self.restores).check_keys(tx).await?;
-                tx.run_statement().await
-            }
-            Action::Rollback(start) => {
-                self.return_to(start);
-                tx.run_statement().await
-            }
+            Action::Insert(table) => match tx.run_statement().await {
+                Ok(()) => Ok(()),
+                Err(error) => Err(self.explain_conflict(tx, place, table, error).await),
+            },
             _ => tx.run_statement().await,
         }
     }
 
-    /// Forgets the drops and restores from this place on, because they are rolled back.
-    fn return_to(&mut self, place: usize) {
-        if let Some(earlier) = self.earlier.get(place) {
-            self.restores = Arc::clone(earlier);
-        }
-    }
-
-    /// Notes the inserts that may restore the children of a table.
-    async fn expect_restores<T: StepTransaction>(
-        &mut self,
+    /// Adds advice to the error of an insert that may have met the rows which a rebuild has kept.
+    async fn explain_conflict<T: StepTransaction>(
+        &self,
         tx: &T,
         place: usize,
         table: &str,
-    ) -> Result<(), T::Error> {
-        let parent = self.outline.replacement(place).unwrap_or(table);
-        let descendants = names(tx, DESCENDANTS, table).await?;
-        Arc::make_mut(&mut self.restores).keep(&descendants);
-        let emptied = [&descendants[..], &[table.to_owned()]].concat();
-        for child in descendants {
-            let inserts = self.outline.restores(place, parent, &child);
-            if inserts.is_empty() {
-                continue;
-            }
-            let rows_kept = count(tx, &in_main(&child)).await?;
-            let rows_due = count_cascading(tx, &child, &emptied).await?;
-            for (at, is_from_plain_copy) in inserts.into_iter().filter(|_| rows_due > 0) {
-                let restore = Restore {
-                    drop: place,
-                    child: child.clone(),
-                    rows_kept,
-                    rows_due,
-                    is_from_plain_copy,
-                };
-                Arc::make_mut(&mut self.restores).expect(at, restore);
-            }
+        error: T::Error,
+    ) -> T::Error {
+        let Some(cause) = T::cause(&error).filter(|it| it.is_unique_violation()) else {
+            return error;
+        };
+        let may_have_kept_rows = self.outline.drops_another_before(place, table)
+            && (names(tx, CASCADING_KEYS, table).await).is_ok_and(|keys| !keys.is_empty());
+        if !may_have_kept_rows {
+            return error;
         }
-        Ok(())
+        T::error(Error::Sqlite {
+            code: cause.code(),
+            message: format!(
+                "{cause}. By default, Ringlite keeps the child rows of a rebuilt table. If this \
+                 insert restores the rows of {table}, remove it, or delete them before it"
+            ),
+        })
     }
 
     /// If the step has renamed the table and replaces it, points its children to the replacement.
@@ -210,29 +137,15 @@ impl Rebuilds {
             None if self.outline.is_taken_later(place, table)
                 && (children.iter()).any(|it| !self.outline.is_dropped_later(place, it)) =>
             {
-                Err(T::rejection(format!(
+                let reason = format!(
                     "it would give the child tables of {table} to the table that it later renames \
                      to that name. Use another temporary name"
-                )))
+                );
+                Err(T::error(Error::misuse(ffi::SQLITE_ABORT, reason)))
             }
             _ => Ok(false),
         }
     }
-}
-
-/// The number of rows that have a cascading key to one of the `parents`.
-async fn count_cascading<T: StepTransaction>(
-    tx: &T,
-    table: &str,
-    parents: &[String],
-) -> Result<i64, T::Error> {
-    let mut rows = format!("{} WHERE 0", in_main(table));
-    for key in names(tx, CASCADING_KEYS, table).await?.chunks_exact(2) {
-        if parents.contains(&key[0]) {
-            rows += &format!(" OR {} NOTNULL", quoted(&key[1]));
-        }
-    }
-    count(tx, &rows).await
 }
 
 /// Whether a name refers to an existing table of the main database.
@@ -274,13 +187,10 @@ async fn redirect_children<T: StepTransaction>(
     run_if_any(tx, undo_legacy.as_deref()).await
 }
 
-async fn without_foreign_keys<T: StepTransaction, R>(
-    tx: &T,
-    work: impl Future<Output = Result<R, T::Error>>,
-) -> Result<R, T::Error> {
+async fn run_without_foreign_keys<T: StepTransaction>(tx: &T) -> Result<(), T::Error> {
     let undo = switch(tx, FOREIGN_KEYS, false).await?;
-    let result = work.await?;
-    run_if_any(tx, undo.as_deref()).await.map(|()| result)
+    tx.run_statement().await?;
+    run_if_any(tx, undo.as_deref()).await
 }
 
 /// Sets a PRAGMA. If that changes it, returns the statement that sets it back.
@@ -317,14 +227,6 @@ async fn names<T: StepTransaction>(
         _ => None,
     });
     Ok(names.collect())
-}
-
-async fn count<T: StepTransaction>(tx: &T, rows: &str) -> Result<i64, T::Error> {
-    let sql = format!("SELECT count(*) FROM {rows}");
-    Ok(match tx.values(&sql, Vec::new()).await?[..] {
-        [Value::Integer(count)] => count,
-        _ => 0,
-    })
 }
 
 fn in_main(table: &str) -> String {

@@ -5,14 +5,13 @@ use std::time::Instant;
 
 use ringlite_replica::request::{RowLimit, Source, Work};
 use ringlite_replica::rows::Value;
-use ringlite_session::{Rebuilds, StepContext, StepTransaction};
+use ringlite_session::{Rebuilds, StepTransaction};
 use ringlite_sql::settings::{Setting, Settings};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
 };
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
-use rusqlite::ffi;
 use sqlx_core::Error;
 use sqlx_core::migrate::{MigrateError, Migration};
 
@@ -20,7 +19,7 @@ use super::history::{History, State};
 use super::lock::{Carried, ChildRows, Lock};
 use super::settings::SavedSettings;
 use super::waiting::{Waiting, aborted};
-use crate::error::RingliteError;
+use crate::error::{RingliteError, database_error};
 use crate::plan::{self, Plan, StepKind};
 use crate::session::Session;
 
@@ -259,28 +258,20 @@ impl<'a> Step<'a> {
         Ok(())
     }
 
-    /// Executes a statement so that a rebuild neither loses child rows nor duplicates them.
-    async fn execute_with_child_rows(
-        &mut self,
-        place: usize,
-        is_wrapped: bool,
-    ) -> Result<(), Error> {
+    /// Executes a statement so that a rebuild keeps its child rows.
+    async fn execute_with_child_rows(&self, place: usize, is_wrapped: bool) -> Result<(), Error> {
         let mut keeps_children = self.child_rows == ChildRows::Keep;
         if let Some(table) = self.rebuilds.dropped_table(place).filter(|_| is_wrapped) {
             // Outside a transaction, the node recognises a rebuild by drizzle-kit's copy.
             let find = format!("PRAGMA table_info({})", quoted(&format!("__new_{table}")));
             keeps_children |= !self.session.rows(&find).await?.is_empty();
         }
-        let context = StepContext {
-            expects_cascades: self.expects_cascades(),
-            keeps_children,
-        };
         let current = CurrentStatement {
             session: self.session,
             waiting: self.waiting,
             statement: &self.plan[place],
         };
-        self.rebuilds.run(&current, place, context).await
+        self.rebuilds.run(&current, place, keeps_children).await
     }
 
     /// Whether foreign keys would be on in SQLite, which ignores the choices within a transaction.
@@ -390,13 +381,12 @@ impl StepTransaction for CurrentStatement<'_> {
         Ok(reply.into_rows().rows.concat())
     }
 
-    fn violates_constraint(error: &Error) -> bool {
-        RingliteError::of(error)
-            .is_some_and(|it| it.inner().code() & 0xff == ffi::SQLITE_CONSTRAINT)
+    fn cause(error: &Error) -> Option<&ringlite_replica::Error> {
+        RingliteError::of(error).map(RingliteError::inner)
     }
 
-    fn rejection(reason: String) -> Error {
-        aborted(reason)
+    fn error(cause: ringlite_replica::Error) -> Error {
+        database_error(cause)
     }
 }
 

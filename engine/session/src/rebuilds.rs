@@ -107,16 +107,19 @@ impl Rebuilds {
         let Some(cause) = T::cause(&error).filter(|it| it.is_unique_violation()) else {
             return error;
         };
-        let may_have_kept_rows = self.outline.drops_another_before(place, table)
-            && (names(tx, CASCADING_KEYS, table).await).is_ok_and(|keys| !keys.is_empty());
-        if !may_have_kept_rows {
+        if !self.outline.rebuilds_another_before(place, table) {
+            return error;
+        }
+        // The query fails if the conflict has rolled back the transaction.
+        if (names(tx, CASCADING_KEYS, table).await).is_ok_and(|keys| keys.is_empty()) {
             return error;
         }
         T::error(Error::Sqlite {
             code: cause.code(),
             message: format!(
                 "{cause}. By default, Ringlite keeps the child rows of a rebuilt table. If this \
-                 insert restores the rows of {table}, remove it, or delete them before it"
+                 insert restores the rows of {table}, remove it. To replace them instead, first \
+                 delete them, which also deletes their own children"
             ),
         })
     }

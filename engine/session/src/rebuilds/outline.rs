@@ -74,10 +74,9 @@ impl Outline {
         self.0[place..].iter().any(|it| it.drops(name))
     }
 
-    /// Whether a statement before this place drops a table with another name.
-    pub(super) fn drops_another_before(&self, place: usize, name: &str) -> bool {
-        let drops_another = |it: &Action| matches!(it, Action::Drop { table, .. } if table != name);
-        self.0[..place].iter().any(drops_another)
+    /// Whether a table with another name is rebuilt, and dropped before this place.
+    pub(super) fn rebuilds_another_before(&self, place: usize, name: &str) -> bool {
+        (0..place).any(|at| self.replacement(at).is_some_and(|rebuilt| rebuilt != name))
     }
 }
 

@@ -121,21 +121,24 @@ fn an_insert_after_a_rebuild_adds_to_the_kept_rows_as_in_version_0_3() {
 fn a_restore_that_conflicts_with_the_kept_rows_fails_with_advice() {
     let start = "CREATE UNIQUE INDEX one ON child (id); CREATE TABLE saved AS SELECT * FROM child;";
     let restore = "INSERT INTO child SELECT * FROM saved";
-    for insert in [restore, &restore.replace("INSERT", "INSERT OR FAIL")] {
+    for insert in [restore, &restore.replace("INSERT", "INSERT OR ROLLBACK")] {
         let error = children_after(&format!("{start} {REBUILD} {insert}")).unwrap_err();
         assert!(error.contains("restores the rows of child"), "{error}");
     }
     let advised = format!("{start} {REBUILD} DELETE FROM child; {restore}");
     assert_eq!(children_after(&advised), Ok((1, 1)));
     for (step, column) in [
-        (format!("{start} {restore}"), "child.id"),
+        (
+            format!("{start} DROP TABLE IF EXISTS missing; {restore}"),
+            "child.id",
+        ),
         (
             format!("{REBUILD} INSERT INTO parent VALUES (1)"),
             "parent.id",
         ),
         (
-            format!("{start} DROP TABLE saved; INSERT INTO parent VALUES (1)"),
-            "parent.id",
+            format!("CREATE TABLE u (n UNIQUE); {REBUILD} INSERT INTO u VALUES (1), (1)"),
+            "u.n",
         ),
     ] {
         let plain = format!("UNIQUE constraint failed: {column}");

@@ -207,7 +207,7 @@ impl RingliteConnectOptions {
     #[must_use]
     pub fn pragma(mut self, name: impl fmt::Display, value: impl fmt::Display) -> Self {
         let (name, value) = (name.to_string().to_ascii_lowercase(), value.to_string());
-        match (&*name, value.parse()) {
+        match (name.strip_prefix("main.").unwrap_or(&name), value.parse()) {
             ("busy_timeout", Ok(ms)) => self.busy_timeout = Some(Duration::from_millis(ms)),
             ("journal_mode" | "page_size" | "synchronous", _) => {}
             _ => self.pragmas.push(format!("PRAGMA {name} = {value}")),

@@ -6,8 +6,9 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use rusqlite::types::Value;
 use sqlx_core::error::BoxDynError;
+use sqlx_core::value::ValueRef as _;
 
-use crate::RingliteValueRef;
+use crate::{RingliteTypeInfo, RingliteValueRef};
 
 const UNIX_EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 const UNIX_EPOCH_JULIAN_DAY: f64 = 2_440_587.5;
@@ -18,6 +19,10 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 pub(super) fn instant(value: RingliteValueRef<'_>) -> Result<(SignedDuration, i32), BoxDynError> {
     match value.0 {
         Value::Integer(seconds) => Ok((SignedDuration::from_secs(*seconds), 0)),
+        // As in the SQLite driver.
+        Value::Null if *value.type_info() == RingliteTypeInfo::Integer => {
+            Ok((SignedDuration::ZERO, 0))
+        }
         Value::Real(day) => {
             let seconds = (day - UNIX_EPOCH_JULIAN_DAY) * SECONDS_PER_DAY;
             // Rounded down to a nanosecond, as in the SQLite driver.

@@ -61,7 +61,8 @@ fn times_are_read_in_every_form() {
     values.extend((0..500).map(|_| (random.i64(..) >> random.u8(..64)).into()));
     values.extend((0..500).map(|_| (random.f64() * 6e6).into()));
     let sql = format!(
-        "SELECT value FROM json_each('{}')",
+        "CREATE TABLE t (unix_time INTEGER); INSERT INTO t VALUES (NULL); SELECT * FROM t;
+         SELECT value FROM json_each('{}')",
         serde_json::json!(values)
     );
     let (ours, theirs) = block_on(async {

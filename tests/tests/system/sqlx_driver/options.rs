@@ -23,6 +23,7 @@ fn options_take_effect() {
         options.clone().read_only(true).connect().await.unwrap_err();
         let mut first = options
             .pragma("page_size", 32768)
+            .pragma("main.journal_mode", "TRUNCATE")
             .auto_vacuum(SqliteAutoVacuum::Full)
             .connect()
             .await

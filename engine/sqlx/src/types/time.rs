@@ -1,7 +1,8 @@
 //! The types of the time crate.
 
 use rusqlite::types::Value;
-use sqlx_core::error::BoxDynError;
+use sqlx_core::error::{BoxDynError, UnexpectedNullError};
+use sqlx_core::value::ValueRef as _;
 use time::format_description::BorrowedFormatItem;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
@@ -28,6 +29,7 @@ sql_type!([] Date => Date [Text]);
 encode!([] Date => |it| Value::Text(it.format(DATE)?));
 decode!(['r] Date => |it| match it.text().map(|text| Date::parse(text, DATE)) {
     Ok(Ok(date)) => Ok(date),
+    _ if it.is_null() => Err(UnexpectedNullError.into()),
     _ => date_time(it).map(OffsetDateTime::date),
 });
 

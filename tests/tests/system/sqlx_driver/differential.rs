@@ -29,7 +29,7 @@ async fn connect(url: &str) -> (RingliteConnection, SqliteConnection) {
     (RingliteConnection::connect(url).await.unwrap(), theirs)
 }
 
-/// Ringlite also reads some forms that the other driver rejects.
+/// Ringlite also reads some forms that the other driver rejects, but NULL is not one of them.
 fn compare<T>(ours: &[RingliteRow], theirs: &[SqliteRow])
 where
     T: Debug + Type<Ringlite> + Type<Sqlite>,
@@ -45,6 +45,8 @@ where
                 "{our:?} as {name}"
             );
             compared += 1;
+        } else if their.try_get_raw(0).unwrap().is_null() {
+            assert!(found.is_err(), "NULL as {name}");
         }
     }
     assert!(compared >= 5, "{name}");

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringlite_raft::{MemberRole, NodeId};
+use ringlite_raft::{ConfigError, MemberRole, NodeId};
 use ringlite_replica::{
     Config, NodeAddress, Replica, ShardPlace,
     member::{self, AddressSyntax, Member},
@@ -395,11 +395,7 @@ async fn start_shard(
         recovered.restored_log()?,
         &recovered.manifest.databases,
     )
-    .map_err(|error| {
-        settings(format!(
-            "the data directory is inconsistent: {error}. {REMEDY}"
-        ))
-    })?
+    .map_err(|error| with_remedy(&error))?
     .with_writes(&recovered.manifest.writes);
     let sql = start_sql(directory, setup, &replica)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
@@ -499,6 +495,14 @@ async fn save_homes(shard: Rc<Shard>, directory: DataDirectory) {
         let homes = shard.peers().changed_homes().await;
         directory.save_hint(Hint::PeerHomes, homes).await;
     }
+}
+
+/// The error of a node whose replica rejects the stored log.
+fn with_remedy(error: &ConfigError) -> NodeError {
+    settings(match error {
+        ConfigError::FormatLevel { .. } => format!("{error}. The data directory is intact"),
+        _ => format!("the data directory is inconsistent: {error}. {REMEDY}"),
+    })
 }
 
 /// The settings of a replica.

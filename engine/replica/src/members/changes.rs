@@ -479,8 +479,9 @@ fn check_supports(context: &Context, format_level_max: FormatLevel) -> Result<()
     Err(Error::misuse(
         rusqlite::ffi::SQLITE_ERROR,
         format!(
-            "the cluster is at format level {reached}, but the node's version supports levels \
-                 up to {format_level_max}: start the node with a newer version of Ringlite"
+            "the cluster is at format level {reached}, but the node supports levels up to \
+             {format_level_max}: start it with a newer version of Ringlite, or raise its \
+             --format-level-max if that is set"
         ),
     ))
 }

@@ -264,7 +264,10 @@ fn refusal(file: &WrongFile) -> String {
         ),
         Some(_) => {
             let remedy = match file.has_pending_changes {
-                true => "If only the checksums are wrong, remove them".to_owned(),
+                true => format!(
+                    "If only the checksums are wrong, remove {name}.sum; this error returns if \
+                     {name} itself is wrong"
+                ),
                 false => format!(
                     "If {name} is in WAL mode, has pages of {} bytes and passes integrity_check, \
                      and you accept the loss of the changes that it lacks, remove {name}.sum",

@@ -29,7 +29,7 @@ pub(crate) enum StatementError {
     #[error(transparent)]
     Failed(ClientError),
     /// The transaction that it was in is gone.
-    #[error("the transaction was rolled back, start it again ({0})")]
+    #[error("the transaction was rolled back{advice} ({0})", advice = advice_after_rollback(.0))]
     RolledBack(#[source] ClientError),
     /// The statement may have been committed, or not.
     #[error(
@@ -317,6 +317,15 @@ pub(crate) fn unless_rolled_back<T>(
     match result {
         Err(loss @ StatementError::RolledBack(_)) => Err(loss),
         result => Ok(result.ok()),
+    }
+}
+
+/// A transaction that has violated a constraint would do so again.
+fn advice_after_rollback(cause: &ClientError) -> &'static str {
+    let constraint = rusqlite::ffi::SQLITE_CONSTRAINT as u64;
+    match cause {
+        ClientError::Failure { code, .. } if code & 0xff == constraint => "",
+        _ => ", start it again",
     }
 }
 

@@ -293,6 +293,7 @@ fn after_an_error_the_server_knows_whether_the_transaction_goes_on() {
     let (result, is_open) = run("INSERT OR ROLLBACK INTO t VALUES (1)");
     assert!(matches!(result, Err(StatementError::RolledBack(_))));
     assert!(!is_open, "{result:?}");
+    assert!(!result.unwrap_err().to_string().contains("again"));
     assert!(matches!(run(INSERT), (Ok(_), false)));
 }
 

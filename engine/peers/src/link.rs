@@ -135,8 +135,7 @@ impl PeerLink {
     /// tolerates.
     pub(crate) fn send(&self, message: &Message) {
         if self.connected.get() {
-            let bulk_bytes = self.outbox.borrow_mut().push(self.shard, message);
-            self.send_probe(self.prober.borrow_mut().carried(bulk_bytes));
+            self.outbox.borrow_mut().push(self.shard, message);
         }
     }
 
@@ -277,6 +276,8 @@ impl PeerLink {
             if self.outbox.borrow().has_bulk() {
                 self.release_bulk(stream, peers, &mut pacer, &mut released_at);
             }
+            let carried = self.outbox.borrow_mut().take_carried_bytes();
+            self.send_probe(self.prober.borrow_mut().carried(carried));
             buffer = self.outbox.borrow_mut().take_ready(buffer);
             if !buffer.is_empty() {
                 buffer = stream.send(buffer).await?;

@@ -42,6 +42,8 @@ pub(super) struct Outbox {
     sent_bytes: usize,
     /// The amount of bulk data that may go straight to `ready`. Zero while `bulk` is not empty.
     credit_bytes: usize,
+    /// The bulk data added to `ready` since it was last counted, after compression.
+    carried_bytes: usize,
     compresses: bool,
     compressor: Compressor,
 }
@@ -54,8 +56,8 @@ impl Outbox {
         }
     }
 
-    /// Queues a message. Returns its size if it is bulk data, and otherwise 0.
-    pub(super) fn push(&mut self, shard: u32, message: &Message) -> usize {
+    /// Queues a message.
+    pub(super) fn push(&mut self, shard: u32, message: &Message) {
         if message.term() > self.leader_term {
             // These are the appends of a former leader, which would only delay the election.
             self.discard_bulk();
@@ -66,7 +68,7 @@ impl Outbox {
         let is_bulk = fragment::is_bulk(message) && message.term() == self.leader_term;
         if self.ready.len() >= QUEUED_BYTES_MAX || (is_bulk && self.bulk_bytes >= QUEUED_BYTES_MAX)
         {
-            return 0;
+            return;
         }
         if let Some(oldest) = self.bulk.front()
             && self.has_fragments
@@ -78,12 +80,13 @@ impl Outbox {
         let start = self.ready.len();
         ringlite_raft::encode(shard, message, &mut self.ready);
         if !is_bulk {
-            return 0;
+            return;
         }
         let bytes = self.ready.len() - start;
         if bytes <= self.credit_bytes && !self.should_compress(bytes) {
             self.credit_bytes -= bytes;
-            return bytes;
+            self.carried_bytes += bytes;
+            return;
         }
         self.credit_bytes = 0;
         self.bulk_bytes += bytes;
@@ -92,7 +95,6 @@ impl Outbox {
             since: Instant::now(),
         });
         self.ready.truncate(start);
-        bytes
     }
 
     /// Adds bytes to the next write.
@@ -118,7 +120,8 @@ impl Outbox {
     /// credit for later messages.
     pub(super) fn release(&mut self, allowance: usize, is_slow: bool, now: Instant) {
         self.compresses = is_slow && self.has_fragments;
-        let end = self.ready.len() + allowance;
+        let start = self.ready.len();
+        let end = start + allowance;
         while self.ready.len() < end
             && let Some(first) = self.bulk.pop_front()
         {
@@ -138,6 +141,12 @@ impl Outbox {
             self.bulk_bytes -= bytes;
         }
         self.credit_bytes = end.saturating_sub(self.ready.len()).min(CREDIT_BYTES_MAX);
+        self.carried_bytes += self.ready.len() - start;
+    }
+
+    /// Returns the bytes that bulk data has added to the writes since the last call.
+    pub(super) fn take_carried_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.carried_bytes)
     }
 
     /// Returns whether this was the last fragment of the frame.

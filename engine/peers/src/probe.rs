@@ -124,7 +124,7 @@ impl Prober {
         self.stage = probes.then_some(Stage::Waiting(FIRST_CARRIED_BYTES));
     }
 
-    /// Counts bytes of appends. Returns the size of a probe that is to be sent now.
+    /// Counts bytes of appends, as they are sent. Returns the size of a probe that is due now.
     pub(super) fn carried(&mut self, bytes: usize) -> Option<usize> {
         let Some(Stage::Waiting(due)) = self.stage else {
             return None;

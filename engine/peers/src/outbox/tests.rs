@@ -93,6 +93,25 @@ fn only_compressible_data_on_slow_links_to_new_peers_is_compressed() {
 }
 
 #[test]
+fn appends_count_as_carried_with_their_size_on_the_wire() {
+    let mut connection = Connection::with(true, &[append(50_000, true)]);
+    assert_eq!(connection.outbox.take_carried_bytes(), 0);
+    connection.write(60_000, true);
+    connection.outbox.push(0, &append(1_000, true));
+    connection.write(0, true);
+    assert_eq!(connection.received.len(), 2);
+    assert!(connection.wire.len() < 10_000);
+    assert_eq!(
+        connection.outbox.take_carried_bytes(),
+        connection.wire.len()
+    );
+
+    connection.outbox.push(0, &control(1));
+    connection.write(0, true);
+    assert_eq!(connection.outbox.take_carried_bytes(), 0);
+}
+
+#[test]
 fn small_appends_on_an_idle_link_are_not_queued() {
     let mut connection = Connection::with(true, &[]);
     connection.write(10_000, true);

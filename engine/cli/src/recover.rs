@@ -74,7 +74,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
              files are in {}",
-            done.node,
+            done.node.0,
             match place.count {
                 1 => String::new(),
                 _ => format!(" of {place}"),

@@ -473,17 +473,11 @@ fn operators_see_and_recover_all_shards() {
     let second: Value = serde_json::from_str(&second).unwrap();
     assert_eq!(second, inspected[1]);
     let recovered = run(&["recover", &data, "--yes"]);
-    assert!(
-        recovered.stderr.contains("In shard 0 of 2:"),
-        "{}",
-        recovered.stderr
-    );
-    assert!(
-        recovered.stderr.contains("In shard 1 of 2:"),
-        "{}",
-        recovered.stderr
-    );
-    recovered.succeeded();
+    for words in ["In shard 0 of 2:", "In shard 1 of 2:"] {
+        assert!(recovered.stderr.contains(words), "{}", recovered.stderr);
+    }
+    let outcome = recovered.succeeded();
+    assert!(outcome.starts_with("node 2 is now a single"), "{outcome}");
     nodes.restart(1);
     for database in DATABASES {
         let mut client = connect(&nodes.addresses(), database).unwrap();

@@ -14,7 +14,6 @@ use crate::tails::{Figures, Record};
 pub(super) const DIRECTORY: &str = "docs/benchmarks";
 /// The one system that a run may lack, since no distribution packages it. Its rows are left out.
 const OPTIONAL_SYSTEM: &str = "rqlite";
-const DELAY_PART: &str = "delay.json";
 
 /// What is read from a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +72,7 @@ pub(super) struct PublishedRun {
     pub(super) links_about: About,
     pub(super) links: Vec<Summary>,
     delayed: Vec<Summary>,
+    delayed_repetitions: usize,
     tails: Vec<Record>,
 }
 
@@ -82,12 +82,8 @@ impl PublishedRun {
         let full = read_part::<Measure>(root, "run.json")?;
         let links = read_part::<Measure>(root, "links.json")?;
         let tails = read_part::<Record>(root, "tails.json")?;
-        let has_delay = root.join(DIRECTORY).join(DELAY_PART).exists();
-        let delayed = has_delay
-            .then(|| read_part::<Measure>(root, DELAY_PART))
-            .transpose()?;
-        let others = [&links.about, &tails.about].into_iter();
-        for other in others.chain(delayed.iter().map(|it| &it.about)) {
+        let delayed = read_part::<Measure>(root, "delay.json")?;
+        for other in [&links.about, &tails.about, &delayed.about] {
             if (&other.commit, &other.machine) != (&full.about.commit, &full.about.machine) {
                 return Err(remeasure(
                     "its parts differ in their commit or their machine",
@@ -99,7 +95,8 @@ impl PublishedRun {
             full: Summary::of_all(&full.measures),
             links_about: links.about,
             links: Summary::of_all(&links.measures),
-            delayed: delayed.map_or_else(Vec::new, |it| Summary::of_all(&it.measures)),
+            delayed: Summary::of_all(&delayed.measures),
+            delayed_repetitions: delayed.about.repetitions,
             tails: tails.measures,
         };
         let version = run.version("ringlite")?;
@@ -131,6 +128,18 @@ impl PublishedRun {
     /// A measurement of any part but `tails`, by its name.
     pub(super) fn summary(&self, name: &str) -> Option<&Summary> {
         self.summaries().find(|it| it.subject.name() == name)
+    }
+
+    /// The planned repetitions of the part that has this measurement.
+    pub(super) fn repetitions_of(&self, name: &str) -> usize {
+        let has_it = |part: &[Summary]| part.iter().any(|it| it.subject.name() == name);
+        if has_it(&self.delayed) {
+            self.delayed_repetitions
+        } else if has_it(&self.links) {
+            self.links_about.repetitions
+        } else {
+            self.about.repetitions
+        }
     }
 
     /// The name of this measurement. If many of its attempts failed, as they do in a system that

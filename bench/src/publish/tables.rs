@@ -1,5 +1,7 @@
 //! The tables of absolute figures.
 
+use std::collections::BTreeSet;
+
 use super::comparisons::{HTTP, TCP, rivals};
 use super::figure::{DASH, Figure, number, range, table};
 use super::run::Metric::{
@@ -69,7 +71,8 @@ pub(super) fn method(run: &PublishedRun) -> Result<String, String> {
             .iter()
             .map(|(name, value)| row(name, value.clone())),
     );
-    rows.extend((about.missing.iter()).map(|it| row("not measured", it.system.clone())));
+    let missing: BTreeSet<_> = about.missing.iter().map(|it| &it.system).collect();
+    rows.extend(missing.iter().map(|it| row("not measured", (*it).clone())));
     for (title, name) in [
         ("durable write of 8 KiB", "disk/0/io_uring/write-8192/1"),
         (
@@ -200,7 +203,7 @@ fn cell(run: &PublishedRun, name: &str, metric: Metric) -> String {
     match (
         metric,
         run.summary(name)
-            .and_then(|it| it.caveats(run.about.repetitions)),
+            .and_then(|it| it.caveats(run.repetitions_of(name))),
     ) {
         (Throughput, Some(caveats)) => {
             let best = run.summary(&run.best_instead_of(name));
@@ -258,15 +261,11 @@ pub(super) fn tails(run: &PublishedRun) -> Result<String, String> {
 
 pub(super) fn links(run: &PublishedRun) -> Result<String, String> {
     let mut systems = vec!["ringlite"];
-    let mut header = vec![
-        "load",
-        "commits: Ringlite",
-        "network per commit and follower: Ringlite",
-    ];
+    let mut header = vec!["load", "commits", "network per commit and follower"];
     if run.has_system("rqlite") {
         systems.push("rqlite");
-        header.insert(2, "rqlite");
-        header.push("rqlite");
+        header.insert(2, "those of rqlite");
+        header.push("that of rqlite");
     }
     let mut rows = Vec::new();
     for (case, title) in LINK_CASES {

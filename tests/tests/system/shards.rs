@@ -477,7 +477,9 @@ fn operators_see_and_recover_all_shards() {
         assert!(recovered.stderr.contains(words), "{}", recovered.stderr);
     }
     let outcome = recovered.succeeded();
-    assert!(outcome.starts_with("node 2 is now a single"), "{outcome}");
+    let id = &inspected[0]["identity"]["good"]["node"];
+    let expected = format!("node {id} is now a single-node cluster");
+    assert!(outcome.starts_with(&expected), "{outcome}");
     nodes.restart(1);
     for database in DATABASES {
         let mut client = connect(&nodes.addresses(), database).unwrap();

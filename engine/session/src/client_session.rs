@@ -7,12 +7,14 @@ use futures_lite::future::block_on;
 use ringlite_client::{Client, ClientError};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, Work};
+use ringlite_replica::rows::Value;
 use ringlite_replica::writes::WriteIds;
 use ringlite_sql::settings::Settings;
 
 use crate::calls::{Calls, Outgoing, Transport};
 use crate::machine::{
-    AfterLoss, Attempted, Call, Delivery, Destination, Environment, Failure, Retry, WriteId,
+    AfterLoss, Attempted, Call, ClientMachine, Delivery, Destination, Environment, Failure, Retry,
+    WriteId, reads_counts,
 };
 use crate::scope::{Scope, sql_of};
 use crate::wire_session::{WireSession, set_up};
@@ -38,6 +40,8 @@ pub struct ClientSession {
     generation: u64,
     /// Whether the PRAGMAs have been restored on the current one.
     is_set_up: bool,
+    /// Whether `last_insert_rowid()` was lost, and has not been read since.
+    doubts_rowid: bool,
 }
 
 impl Default for ClientSession {
@@ -47,6 +51,7 @@ impl Default for ClientSession {
             wire: WireSession::default(),
             generation: 0,
             is_set_up: false,
+            doubts_rowid: false,
         }
     }
 }
@@ -59,6 +64,7 @@ impl ClientSession {
     pub fn reconnect(&mut self, client: &mut Client) -> Result<(), ClientError> {
         (self.wire, self.is_set_up) = (WireSession::default(), false);
         self.generation += 1;
+        self.doubts_rowid = (self.calls).with(|machine| machine.lacks_rowid(self.session()));
         client.reconnect()
     }
 
@@ -70,11 +76,11 @@ impl ClientSession {
     /// Announces writes that the next [`ClientSession::run`] sends without naming them.
     ///
     /// # Errors
-    /// They need a temporary table or a count of an earlier connection.
-    pub fn declare_writes(&mut self, sql: &str) -> Result<(), ClientError> {
-        let session = Destination::Remote(self.generation);
-        let declared = (self.calls).with(|machine| machine.declare_writes(session, sql));
-        declared.map_err(|error| rejection(&error))
+    /// They need a temporary table or a count of an earlier connection, or the connection fails.
+    pub fn declare_writes(&mut self, client: &mut Client, sql: &str) -> Result<(), RequestFailure> {
+        self.check_rowid(client, sql)?;
+        let declared = (self.calls).with(|machine| machine.declare_writes(self.session(), sql));
+        declared.map_err(|error| RequestFailure::Failed(rejection(&error)))
     }
 
     /// Calls `send`, which runs the statements `sql` on `client`.
@@ -87,11 +93,47 @@ impl ClientSession {
         sql: &str,
         send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, RequestFailure> {
+        self.check_rowid(client, sql)?;
+        self.attempt(client, sql, send)
+    }
+
+    /// Whether a statement may use a `last_insert_rowid()` that was lost. It then needs its own
+    /// request, because the INSERTs before it in a script would seem to set the value.
+    pub fn may_use_lost_rowid(&self, sql: &str) -> bool {
+        self.doubts_rowid && reads_counts(sql)
+    }
+
+    fn session(&self) -> Destination {
+        Destination::Remote(self.generation)
+    }
+
+    /// Not every INSERT sets the rowid, and the response to a query does not tell. So after a loss,
+    /// this asks for the value before the first statement that may use it.
+    fn check_rowid(&mut self, client: &mut Client, sql: &str) -> Result<(), RequestFailure> {
+        const QUERY: &str = "SELECT last_insert_rowid()";
+        let is_lost = |machine: &mut ClientMachine| machine.lacks_rowid(self.session());
+        if !self.may_use_lost_rowid(sql) || self.calls.with(is_lost) {
+            return Ok(());
+        }
+        let found = self.attempt(client, QUERY, |client| client.query(QUERY, &[]))?;
+        self.doubts_rowid = found.rows == [[Value::Integer(0)]];
+        if self.doubts_rowid {
+            self.calls.with(ClientMachine::lose_rowid);
+        }
+        Ok(())
+    }
+
+    fn attempt<T>(
+        &mut self,
+        client: &mut Client,
+        sql: &str,
+        send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, RequestFailure> {
         let (was_open, work) = (self.in_transaction(), Work::execute(sql, Vec::new()));
         let mut attempt = OneAttempt {
             client,
+            session: self.session(),
             wire: &mut self.wire,
-            session: Destination::Remote(self.generation),
             is_set_up: &mut self.is_set_up,
             send: Some(send),
             response: None,

@@ -112,6 +112,16 @@ impl ClientMachine {
         Ok(())
     }
 
+    /// Whether `last_insert_rowid()` was lost, and no INSERT in this session may have set it since.
+    pub(crate) fn lacks_rowid(&self, session: Destination) -> bool {
+        self.private_state.lacks_rowid(session)
+    }
+
+    /// Makes `last_insert_rowid()` count as lost.
+    pub(crate) fn lose_rowid(&mut self) {
+        self.private_state.lose_rowid();
+    }
+
     /// The transaction, as the caller has seen it.
     pub fn transaction(&self) -> TransactionStatus {
         match self.view.status() {

@@ -115,8 +115,8 @@ impl Run<'_> {
         let Some(sql) = statement.sql() else {
             self.send_inserts()?;
             return Err(ShellError::NotLoadable(format!(
-                "a name or the schema is not valid UTF-8 in the statement in line {line}: convert \
-                 the file, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
+                "a name or the schema has a NUL or is not valid UTF-8 in the statement in line \
+                 {line}: convert the file, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
             )));
         };
         match self.loader.next(&sql) {
@@ -138,6 +138,7 @@ impl Run<'_> {
         let shell = &*self.shell;
         let goes_with_others = matches!(first.as_str(), "INSERT" | "REPLACE")
             && shell.session.in_transaction()
+            && !shell.session.may_use_lost_rowid(sql)
             && shell.has_timer != Some(true)
             && !shell.out.is_redirected()
             && shell.parameters.is_empty()

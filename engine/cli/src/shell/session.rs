@@ -276,9 +276,14 @@ impl Session {
         }
     }
 
+    /// See [`ClientSession::may_use_lost_rowid`].
+    pub(super) fn may_use_lost_rowid(&self, sql: &str) -> bool {
+        self.state.may_use_lost_rowid(sql)
+    }
+
     /// Fails if writes that are about to be sent need state of an earlier connection.
     pub(crate) fn declare_writes(&mut self, sql: &str) -> Result<(), StatementError> {
-        (self.state.declare_writes(sql)).map_err(StatementError::Failed)
+        Ok(self.state.declare_writes(&mut self.client, sql)?)
     }
 
     /// Asks something that is part of a transaction: if the session is lost, so is that.

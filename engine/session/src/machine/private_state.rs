@@ -13,7 +13,7 @@ use ringlite_syntax::statement_text::{
 use ringlite_syntax::temporary_tables::{
     Change, Object, alias_of, creates_table_if_missing, may_drop_from, table_names, written_table,
 };
-use ringlite_syntax::tokens::is_one_of;
+use ringlite_syntax::tokens::{is_one_of, tokens};
 use rusqlite::ffi;
 
 use super::destination::Destination;
@@ -92,13 +92,16 @@ impl<'a> Statement<'a> {
         (self.tables.get_or_init(|| table_names(self.sql).collect())).contains(table)
     }
 
+    /// Whether its expressions run only later, as those of a trigger, a view or a default do.
+    fn is_definition(&self) -> bool {
+        let has = |count, words| tokens(self.sql).take(count).any(|it| is_one_of(it, words));
+        let fills_table = has(3, &["TABLE"][..]) && has(usize::MAX, &["SELECT", "VALUES"]);
+        is_one_of(first_keyword(self.sql), &["CREATE"]) && !fills_table
+    }
+
     fn needs(&self, part: &Part) -> bool {
         match part {
-            // A trigger or view calls it only later.
-            Part::Count(name) => {
-                calls_function(self.sql, &[name])
-                    && !is_one_of(first_keyword(self.sql), &["CREATE"])
-            }
+            Part::Count(name) => calls_function(self.sql, &[name]) && !self.is_definition(),
             Part::Attached(alias) => may_drop_from(alias, self.sql),
             Part::Temporary(_) if self.sets(part) => creates_table_if_missing(self.sql),
             Part::Temporary(Object {
@@ -176,6 +179,17 @@ impl PrivateState {
                 self.set(part, session, false);
             }
         }
+    }
+
+    /// Whether `last_insert_rowid()` has its value in another session than this one.
+    pub(super) fn lacks_rowid(&self, session: Destination) -> bool {
+        (self.0.iter()).any(|held| held.part == Part::Count(ROWID) && held.session != Some(session))
+    }
+
+    /// The INSERTs since the loss of `last_insert_rowid()` have not set it after all.
+    pub(super) fn lose_rowid(&mut self) {
+        let rowids = (self.0.iter_mut()).filter(|held| held.part == Part::Count(ROWID));
+        rowids.for_each(|held| held.session = None);
     }
 
     /// Records the temporary objects of statements that may have run. `is_undoable` says that
@@ -322,6 +336,8 @@ mod tests {
             ("DELETE FROM u; SELECT changes()", false),
             ("INSERT INTO changes (a) VALUES ('changes()')", false),
             ("CREATE VIEW v AS SELECT changes()", false),
+            ("CREATE TABLE u (a DEFAULT (changes()))", false),
+            ("CREATE TABLE u AS SELECT changes()", true),
         ] {
             assert_eq!(state.find_loss(OLD, sql), None, "{sql}");
             assert_eq!(state.find_loss(NEW, sql).is_some(), fails, "{sql}");

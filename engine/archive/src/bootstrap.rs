@@ -51,7 +51,10 @@ pub(crate) fn restore_if_new(settings: &NodeSettings) -> Result<(), NodeError> {
         None => Ok(()),
         Some(_) if data.join(IDENTITY).exists() || ringlite_log::has_been_used(data) => {
             let data = data.display();
-            info!("{data} already belongs to a node, so --restore-from restores nothing");
+            info!(
+                "{data} already belongs to a node, so --restore-from restores nothing: remove the \
+                 option, or to restore again, use an empty directory"
+            );
             Ok(())
         }
         Some(source) => restore(settings, source).map_err(failed),
@@ -81,7 +84,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         return Err(problem.as_str().into());
     }
     let directory = settings.data.join(RESTORING);
-    if ringlite_log::is_in_use(&directory) {
+    if ringlite_log::stays_in_use(&directory) {
         return Err(format!("another node is restoring into {}", directory.display()).into());
     }
     if directory.exists() {

@@ -558,7 +558,7 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
     if !directory.join("identity").is_file() {
         return Err(format!("{} is not a node's data directory", directory.display()).into());
     }
-    if ringlite_log::is_in_use(directory) {
+    if ringlite_log::stays_in_use(directory) {
         return Err(format!(
             "a node is running on {}: stop it first",
             directory.display()

@@ -67,8 +67,18 @@ fn wait_for(file: &File, path: &Path, root: &Path) -> Result<(), StorageError> {
     }
 }
 
+/// Whether a node still uses the directory after a wait. The lock of a killed node lasts until the
+/// kernel has finished its IO.
+pub fn stays_in_use(root: &Path) -> bool {
+    let deadline = Instant::now() + WAIT;
+    while is_in_use(root) && Instant::now() < deadline {
+        std::thread::sleep(POLL);
+    }
+    is_in_use(root)
+}
+
 /// Whether a node uses the directory. Nothing is written.
-pub fn is_in_use(root: &Path) -> bool {
+pub(crate) fn is_in_use(root: &Path) -> bool {
     let is_locked =
         |file| flock(file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK);
     [&root.join(FILE), root]

@@ -245,7 +245,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
     let recovered = scans.and_then(|scans| recover_log(scans, newest_state, manifest));
     Ok(Inspection {
         directory: root.display().to_string(),
-        in_use: crate::is_in_use(root),
+        in_use: crate::directory_lock::is_in_use(root),
         shard: match &identity {
             Found::Good(identity) if identity.shards == 1 => None,
             _ => Some(number),

@@ -69,7 +69,7 @@ use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::{DataDirectory, DiskUse, Owner, disk_use};
-pub use directory_lock::{DirectoryLock, is_in_use};
+pub use directory_lock::{DirectoryLock, stays_in_use};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;

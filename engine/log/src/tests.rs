@@ -326,7 +326,7 @@ fn a_directory_stays_locked_without_its_lock_file() {
     let root = tempfile::tempdir().unwrap();
     let first = DataDirectory::open(root.path(), &ALONE, SEGMENT_BYTES).unwrap();
     std::fs::remove_file(root.path().join("lock")).unwrap();
-    assert!(crate::is_in_use(root.path()));
+    assert!(crate::stays_in_use(root.path()));
     let second = DataDirectory::open(root.path(), &ALONE, SEGMENT_BYTES);
     assert!(matches!(second, Err(crate::StorageError::Locked { .. })));
     drop(first);

@@ -23,13 +23,19 @@ impl WholeFile {
     ///
     /// # Errors
     /// Besides IO errors: the same file is already being written, the path is not a regular file,
-    /// or there is a journal or WAL that SQLite would apply to the new file.
+    /// it is among the databases of a running node, or there is a journal or WAL that SQLite would
+    /// apply to the new file.
     pub fn create(path: &Path) -> io::Result<Self> {
         reject_journal_or_wal(path).map_err(io::Error::other)?;
         if std::fs::metadata(path).is_ok_and(|existing| !existing.is_file()) {
             // The rename would replace it, even a device if this process runs as root.
             let message = "it exists and is not a regular file: give the path of a regular file";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+        if is_among_databases_in_use(path) {
+            let message = "it is in the data directory of a running node: choose another path, and \
+                           load the file with `ringlite restore`";
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
         let mut partial = OsString::from(path);
         partial.push(".partial");
@@ -73,11 +79,7 @@ impl WholeFile {
         reject_journal_or_wal(&self.path).map_err(io::Error::other)?;
         std::fs::rename(&self.partial, &self.path)?;
         self.is_finished = true;
-        let directory = match self.path.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
-        File::open(directory)?.sync_all()
+        File::open(directory_of(&self.path))?.sync_all()
     }
 }
 
@@ -87,6 +89,21 @@ impl Drop for WholeFile {
             let _ = std::fs::remove_file(&self.partial);
         }
     }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// Whether the path is in `DATA/shard-N/databases`, and a node has locked `DATA`.
+fn is_among_databases_in_use(path: &Path) -> bool {
+    let is_locked = |data: File| matches!(data.try_lock_shared(), Err(TryLockError::WouldBlock));
+    directory_of(path).canonicalize().is_ok_and(|directory| {
+        directory.ends_with("databases") && File::open(directory.join("../..")).is_ok_and(is_locked)
+    })
 }
 
 /// Rejects a database file that has a hot journal or a non-empty WAL. These hold a part of its

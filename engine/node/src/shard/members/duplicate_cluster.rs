@@ -146,7 +146,7 @@ impl DuplicateDetector {
              cluster with an empty data directory: was its disk replaced, or is it not mounted? It \
              steps aside so that no client writes to an empty database. Mount the disk, or start \
              the node again to rejoin. If the new cluster is intended, stop the old members, and \
-             run `ringlite recover` on this directory first",
+             run `ringlite recover` on this directory before the node starts again",
             claim.member
         );
         self.halt.give_way(claim, reason);

@@ -8,9 +8,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
+use ringlite_syntax::dump_load::{VirtualTable, foreign_key_advice, resets_counters};
 use ringlite_syntax::script_file::Piece;
 use ringlite_syntax::tokens::tokens;
-use rusqlite::{Connection, ffi, limits::Limit};
+use rusqlite::{Connection, ErrorCode, ffi, limits::Limit};
 use tempfile::TempPath;
 
 use super::progress::Progress;
@@ -49,6 +50,13 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
                 Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
                 Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
                     Ok(()) => continue,
+                    // The dumped database has had a table with AUTOINCREMENT, and dropped it.
+                    Err(message)
+                        if message == "no such table: sqlite_sequence"
+                            && statement.sql().is_some_and(|sql| resets_counters(&sql)) =>
+                    {
+                        continue;
+                    }
                     Err(message) => {
                         format!("{message}, in line {}{}", statement.line, advice(&message))
                     }
@@ -64,11 +72,33 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
             let written = connection.pragma_update(None, "user_version", 0);
             written.map(|()| database).map_err(io::Error::other)
         }
-        true => Ok(database),
+        true => {
+            // Only a new connection knows the virtual tables that the dump has added by hand.
+            drop(connection);
+            let rebuilt = open(&database).and_then(|it| rebuild_full_text_indexes(&it));
+            rebuilt.map(|()| database).map_err(io::Error::other)
+        }
         false => Err(io::Error::other(
             "it ends within a transaction, and may be truncated",
         )),
     }
+}
+
+fn rebuild_full_text_indexes(connection: &Connection) -> rusqlite::Result<()> {
+    let mut query = connection
+        .prepare("SELECT name, sql FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE %'")?;
+    let tables = query.query_map([], |row| {
+        let (name, sql) = row.try_into()?;
+        Ok(VirtualTable { name, sql })
+    })?;
+    // A name that is not UTF-8 cannot be written in a statement here.
+    for sql in Vec::from_iter(tables.flatten().filter_map(|table| table.rebuilding())) {
+        match connection.execute_batch(&sql) {
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => {}
+            rebuilt => rebuilt?,
+        }
+    }
+    Ok(())
 }
 
 /// Plain SQLite on this machine lacks the extensions that the nodes load.
@@ -81,7 +111,7 @@ fn advice(message: &str) -> &'static str {
     ];
     match kinds.iter().any(|kind| message.contains(kind)) {
         true => "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`",
-        false => "",
+        false => foreign_key_advice(message),
     }
 }
 

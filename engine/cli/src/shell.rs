@@ -26,6 +26,7 @@ use parameters::Parameters;
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::Value;
+use ringlite_syntax::dump_load::foreign_key_advice;
 use rustyline::error::ReadlineError;
 use session::Printed;
 pub(crate) use session::{Session, StatementError, Stop, unless_rolled_back};
@@ -100,7 +101,12 @@ pub(crate) enum ShellError {
     #[error("{0}")]
     Connect(#[source] ClientError),
     /// A statement of a script has not worked.
-    #[error("{source}, in{}: {sql}{}", at_line(*line), way_of_dumps(*is_of_dump))]
+    #[error(
+        "{source}{}, in{}: {sql}{}",
+        foreign_key_advice(&source.to_string()),
+        at_line(*line),
+        way_of_dumps(*is_of_dump)
+    )]
     Statement {
         /// The statement, shortened.
         sql: String,

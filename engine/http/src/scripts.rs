@@ -14,7 +14,9 @@ use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{BatchMemory, DedicatedSession};
 use ringlite_sql::memory::Reservation;
-use ringlite_syntax::dump_load::{DumpLoader, STATEMENT_BYTES_MAX, Step};
+use ringlite_syntax::dump_load::{
+    DumpLoader, STATEMENT_BYTES_MAX, Step, VirtualTable, foreign_key_advice,
+};
 use ringlite_syntax::script_file::{Piece, ScriptFile};
 use rusqlite::ffi;
 use serde_json::json;
@@ -37,8 +39,12 @@ pub(super) async fn run(
     let database = database_of(&context.parameters);
     leading_shard(http, database)?;
     let _running = http.batches.begin_write(database)?;
-    let file = Arc::clone(file);
-    let reader = executor::unblock(move || Reader::open(&file)).await?;
+    // A body that is not SQL throughout changes nothing.
+    let mut reader = open(file).await?;
+    while let (rest, Some(_)) = read(reader).await? {
+        reader = rest;
+    }
+    let reader = open(file).await?;
     let mut load = Load {
         session: http.batches.dedicated(context.account, database)?,
         time_max: context.parameters.time_max(),
@@ -48,7 +54,10 @@ pub(super) async fn run(
     };
     load.session.open().await?;
     let result = match load.run(reader).await {
-        Ok(Some(error)) => json!({"error": error.to_string()}),
+        Ok(Some(error)) => {
+            let message = error.to_string();
+            json!({"error": format!("{message}{}", foreign_key_advice(&message))})
+        }
         Ok(None) => {
             let mut counts = serde_json::Map::new();
             if load.counts.last_insert_rowid != 0 {
@@ -91,14 +100,18 @@ impl Load<'_> {
     async fn run(&mut self, mut reader: Box<Reader>) -> Result<Option<Error>> {
         loop {
             let texts;
-            (reader, texts) =
-                executor::unblock(move || reader.read().map(|it| (reader, it))).await?;
+            (reader, texts) = read(reader).await?;
             let Some(texts) = texts else {
                 break;
             };
-            for text in texts {
-                match self.execute(text).await? {
+            for Text {
+                statement,
+                may_fail,
+            } in texts
+            {
+                match self.execute(statement).await? {
                     Some(error) if is_environmental(&error) => return Err(error),
+                    Some(_) if may_fail && self.session.in_transaction() => {}
                     Some(error) if reader.ends_abruptly && self.is_truncation(&error).await? => {
                         return Err(truncated());
                     }
@@ -128,7 +141,10 @@ impl Load<'_> {
             return Ok(false);
         }
         self.time_max = None;
-        match self.execute(text("ROLLBACK".into(), Vec::new())).await? {
+        match self
+            .execute(text("ROLLBACK".into(), Vec::new()).statement)
+            .await?
+        {
             Some(error) if is_environmental(&error) => Err(error),
             error => Ok(error.is_none()),
         }
@@ -185,18 +201,38 @@ fn is_environmental(error: &Error) -> bool {
 
 fn truncated() -> Error {
     bad_request(
-        "the script ends inside a statement or a transaction, which was rolled back: check whether \
-         the file is truncated",
+        "the script ends inside a statement or a transaction, which was rolled back; its earlier \
+         commits remain: check whether the file is truncated",
     )
 }
 
-fn text(sql: String, parameters: Vec<Value>) -> BatchStatement {
-    BatchStatement {
+/// Statements that are sent together.
+struct Text {
+    statement: BatchStatement,
+    /// Whether the load continues after an error in them.
+    may_fail: bool,
+}
+
+fn text(sql: String, parameters: Vec<Value>) -> Text {
+    let statement = BatchStatement {
         // With a NUL at its end, SQLite does not copy the rest of the text for each statement.
         sql: (sql + "\0").into(),
         parameters,
         named: Vec::new(),
+    };
+    Text {
+        statement,
+        may_fail: false,
     }
+}
+
+async fn open(file: &Arc<ScratchFile>) -> Result<Box<Reader>> {
+    let file = Arc::clone(file);
+    executor::unblock(move || Reader::open(&file)).await
+}
+
+async fn read(mut reader: Box<Reader>) -> Result<(Box<Reader>, Option<Vec<Text>>)> {
+    executor::unblock(move || reader.read().map(|texts| (reader, texts))).await
 }
 
 /// Turns the file into texts to execute. It blocks.
@@ -235,7 +271,7 @@ impl Reader {
     }
 
     /// The statements that the next chunk completes, joined into few texts. `None` at the end.
-    fn read(&mut self) -> Result<Option<Vec<BatchStatement>>> {
+    fn read(&mut self) -> Result<Option<Vec<Text>>> {
         if self.is_statement_complete {
             self.memory = Reservation::default();
         }
@@ -279,12 +315,19 @@ impl Reader {
                 }
                 Step::Commit(tables) => {
                     joined.extend(tables.iter().map(|table| table.adoption() + ";"));
+                    for rebuilding in tables.iter().filter_map(VirtualTable::rebuilding) {
+                        texts.push(text(std::mem::take(&mut joined), Vec::new()));
+                        texts.push(Text {
+                            may_fail: true,
+                            ..text(rebuilding, Vec::new())
+                        });
+                    }
                     joined.push_str(&sql);
                 }
             }
         }
         texts.push(text(joined, Vec::new()));
-        texts.retain(|text| &*text.sql != "\0");
+        texts.retain(|text| &*text.statement.sql != "\0");
         Ok(Some(texts))
     }
 }

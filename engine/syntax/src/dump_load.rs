@@ -12,9 +12,10 @@ use std::borrow::Cow;
 use crate::rows::Value;
 use data_encoding::HEXUPPER_PERMISSIVE;
 
-use crate::literal::text_literal;
+use crate::literal::{quoted, text_literal};
 use crate::statement_text::first_keyword;
 use crate::tokens::{all_tokens, is_blank, tokens, unquoted};
+use crate::virtual_table::{Content, Module, sizes};
 
 /// The longest statement of a dump: twice the largest row, as a BLOB has two digits for each byte,
 /// and a margin.
@@ -58,6 +59,35 @@ impl VirtualTable {
             text_literal(argument.as_bytes())
         )
     }
+
+    /// The statement that rebuilds a full-text index of external content if its rows have new
+    /// rowids, because a dump omits implicit ones. It leaves an index of only some rows alone.
+    ///
+    /// It fails if the content or the tokenizer is missing. The index then stays as it was loaded.
+    pub fn rebuilding(&self) -> Option<String> {
+        Module::of(&self.sql).filter(|module| module.content() == Content::External)?;
+        let (name, indexed) = (quoted(&self.name), quoted(&sizes(&self.name, &self.sql)?));
+        Some(format!(
+            "INSERT INTO {name}({name}) SELECT 'rebuild' \
+             WHERE (SELECT count(*) FROM {indexed}) = (SELECT count(*) FROM {name}) \
+             AND EXISTS (SELECT rowid FROM {indexed} EXCEPT SELECT rowid FROM {name});"
+        ))
+    }
+}
+
+/// What to append to the error of a script's statement. Python's dumps have their tables in the
+/// order of their names, and assume that foreign keys are off.
+pub fn foreign_key_advice(message: &str) -> &'static str {
+    match message.starts_with("no such table: main.") {
+        true => "; if a foreign key refers to it, start the script with PRAGMA foreign_keys=OFF",
+        false => "",
+    }
+}
+
+/// Whether it is the statement of a dump that resets the AUTOINCREMENT counters.
+pub fn resets_counters(sql: &str) -> bool {
+    let words: Vec<_> = tokens(sql).take(5).map(unquoted).collect();
+    (words.join(" ")).eq_ignore_ascii_case("DELETE FROM sqlite_sequence ;")
 }
 
 /// Follows the statements of one script. Only those between BEGIN and COMMIT can be of a dump.
@@ -119,7 +149,7 @@ impl Transaction {
             "PRAGMA WRITABLE_SCHEMA = OFF ;" if self.writes_schema => self.writes_schema = false,
             // SQLite creates it with the first table that needs it.
             "CREATE TABLE IF NOT EXISTS SQLITE_SEQUENCE" if self.writes_schema => {}
-            "DELETE FROM SQLITE_SEQUENCE ;" if self.is_dump() => {
+            _ if self.is_dump() && resets_counters(sql) => {
                 if !self.counting_tables.is_empty() {
                     let names = self.counting_tables.join(",");
                     let delete = format!("DELETE FROM sqlite_sequence WHERE name IN ({names});");
@@ -263,6 +293,8 @@ mod tests {
             last_step(&["BEGIN;", "CREATE TABLE t (a);", delete]),
             Step::Skip
         );
+        let of_python = "DELETE FROM \"sqlite_sequence\";";
+        assert_eq!(last_step(&["BEGIN;", counting, of_python]), run(limited));
         assert_eq!(last_step(&[counting, delete]), run(delete));
         assert_eq!(last_step(&["BEGIN;", delete]), run(delete));
         assert_eq!(

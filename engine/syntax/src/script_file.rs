@@ -90,7 +90,7 @@ impl<R: BufRead> ScriptFile<R> {
         }
         if self.is_at_end && self.is_aborted {
             let what = "sqlite3 ended this dump with ROLLBACK because its database is corrupt: use \
-                        its .recover command to salvage the data";
+                        its .recover command to salvage the data into a new file, and restore that";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if self.is_at_end {

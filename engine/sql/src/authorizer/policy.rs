@@ -14,7 +14,7 @@ use super::{Call, Denial};
 use crate::pragmas::{self, PragmaVerdict};
 
 const RESERVED: &str = "only the node may change _ringlite_changes and _ringlite_transaction: see \
-    PRAGMA capture_changes";
+    PRAGMA capture_changes. To load a database that has them, send its file instead of a dump";
 
 /// The restrictions of a session that follow from the node's configuration and the database.
 #[derive(Clone, Debug)]

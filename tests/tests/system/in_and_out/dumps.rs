@@ -323,6 +323,102 @@ fn the_widest_tables_are_dumped() {
     }
 }
 
+/// Loads `dump.sql` in each way, and returns what a query then finds, or else the error.
+fn after_each_way(desk: &Desk, query: &str) -> [String; 3] {
+    [
+        ("shell", "$R shell $A --db shell < dump.sql"),
+        ("restored", "$R restore $A restored dump.sql >/dev/null"),
+        (
+            "http",
+            "curl -sS --noproxy '*' \"$A/db/load?database=http\" --data-binary @dump.sql | tee out \
+             | grep -qv error || { cat out >&2; false; }",
+        ),
+    ]
+    .map(|(name, load)| {
+        let found = desk.run(&format!(
+            "{load}\n$R shell $A --db {name} --format list \"{query}\""
+        ));
+        match found.code {
+            Some(0) => found.stdout,
+            _ => found.stderr,
+        }
+    })
+}
+
+#[test]
+fn a_full_text_index_follows_rows_that_a_dump_has_renumbered() {
+    let desk = Desk::new();
+    desk.run(
+        "sqlite3 first.db \"CREATE TABLE c (a);
+           INSERT INTO c (rowid, a) VALUES (2, 'cat'), (3, 'dog');
+           CREATE VIRTUAL TABLE five USING fts5(a, content = c);
+           CREATE VIRTUAL TABLE four USING fts4(a, content=c);
+           CREATE VIRTUAL TABLE orphaned USING fts5(a, content = gone);
+           INSERT INTO five (five) VALUES ('rebuild'); INSERT INTO four (four) VALUES ('rebuild');
+           INSERT INTO orphaned (rowid, a) VALUES (7, 'cat')\" .dump > dump.sql",
+    )
+    .succeeded();
+    let query = "SELECT five.a, four.a, (SELECT rowid FROM orphaned('cat')) \
+                 FROM five('cat'), four WHERE four MATCH 'cat'";
+    assert_eq!(after_each_way(&desk, query), ["cat|cat|7\n"; 3]);
+}
+
+#[test]
+fn an_index_whose_rows_keep_their_rowids_is_restored_as_it_is() {
+    let desk = Desk::new();
+    desk.run(
+        "sqlite3 first.db \"CREATE TABLE c (a); INSERT INTO c VALUES ('cats');
+           CREATE VIRTUAL TABLE t USING fts5(a, content = c);
+           INSERT INTO t (rowid, a) VALUES (1, 'cat')\" .dump > dump.sql",
+    )
+    .succeeded();
+    let [_, restored, http] = after_each_way(&desk, "SELECT a FROM t('cat')");
+    assert_eq!([restored, http], ["cats\n"; 2]);
+}
+
+#[test]
+fn a_dump_may_reset_counters_that_it_does_not_have() {
+    let desk = Desk::new();
+    let dump = "BEGIN TRANSACTION;\nCREATE TABLE t (a);\nDELETE FROM sqlite_sequence;\nCOMMIT;\n";
+    desk.write("dump.sql", dump);
+    assert_eq!(after_each_way(&desk, "SELECT count(*) FROM t"), ["0\n"; 3]);
+}
+
+/// Python's `iterdump` writes such dumps.
+#[test]
+fn a_dump_with_a_child_table_first_names_the_remedy() {
+    let desk = Desk::new();
+    let dump = "BEGIN TRANSACTION;\nCREATE TABLE c (p REFERENCES p);\nINSERT INTO c VALUES(1);\n\
+                CREATE TABLE p (id INTEGER PRIMARY KEY);\nINSERT INTO p VALUES(1);\nCOMMIT;\n";
+    desk.write("dump.sql", dump);
+    for message in after_each_way(&desk, "SELECT * FROM c") {
+        assert!(message.contains("PRAGMA foreign_keys=OFF"), "{message}");
+    }
+    desk.write("dump.sql", format!("PRAGMA foreign_keys=OFF;\n{dump}"));
+    assert_eq!(after_each_way(&desk, "SELECT * FROM c"), ["1\n"; 3]);
+}
+
+#[test]
+fn a_body_that_is_not_sql_throughout_changes_nothing() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let start = format!("INSERT INTO t VALUES ('{}');\n", "x".repeat(1_000)).repeat(300);
+    for end in ["\0\0\0", "-- note\rSELECT 1;\r", ".mode csv\n"] {
+        desk.write("body.sql", start.clone() + end);
+        let load = "curl -sS --fail --noproxy '*' $A/db/load --data-binary @body.sql";
+        assert!(desk.run(load).stderr.contains("400"), "{end:?}");
+    }
+    assert_eq!(desk.script("SELECT count(*) FROM t").succeeded(), "0\n");
+}
+
+#[test]
+fn a_copy_does_not_replace_the_file_of_a_running_node() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let copy = desk.run("cd node/shard-0/databases; $R backup $A main.db other.db");
+    assert_told(&copy, &["running node"]);
+}
+
 /// An index of only some rows is dumped as it is, and refers to them by rowid.
 #[test]
 fn a_partial_full_text_index_finds_its_rows_after_a_load() {

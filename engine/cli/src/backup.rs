@@ -251,6 +251,10 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let checking = Progress::begin(&format!("checking {}", args.file.display()));
     let opened = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check);
     let mut file = opened.map_err(|error| match error {
+        // SQLite also reports this for an FTS4 index of only some rows.
+        ClientError::NotRestorable { reason, .. } if reason.contains("inverted index") => rejected(
+            reason + "; if that index is meant to differ from its content, pass --no-check",
+        ),
         // The user does not know the temporary copy.
         ClientError::NotRestorable { reason, .. } => rejected(reason),
         error => error,

@@ -44,8 +44,10 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
     let database = tempfile::NamedTempFile::new()?.into_temp_path();
     let connection = open(&database).map_err(io::Error::other)?;
     let progress = Progress::begin(&format!("loading {}", path.display()));
+    let mut has_begun = false;
     while let Some(pieces) = script.next_pieces()? {
         for piece in pieces {
+            has_begun |= !connection.is_autocommit();
             let failure = match piece {
                 Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
                 Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
@@ -69,6 +71,9 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
     match connection.is_autocommit() {
         // A database without a table has no page until something is written.
         true if database.metadata()?.len() == 0 => {
+            if !has_begun {
+                return Err(io::Error::other("it creates nothing, and may be truncated"));
+            }
             let written = connection.pragma_update(None, "user_version", 0);
             written.map(|()| database).map_err(io::Error::other)
         }

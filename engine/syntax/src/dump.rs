@@ -186,6 +186,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
             (Some(Content::None), _) => return Ok(false),
             _ if is_of_extension(sql) => return Ok(false),
             // It may know only some rows of its content.
+            (Some(Content::External), None) => return Ok(false),
             (Some(Content::External), Some(sizes)) => format!(
                 "SELECT 1 WHERE (SELECT count(*) FROM {table}) = (SELECT count(*) FROM {})",
                 quoted(&sizes)

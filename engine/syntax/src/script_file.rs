@@ -89,8 +89,9 @@ impl<R: BufRead> ScriptFile<R> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if self.is_at_end && self.is_aborted {
-            let what = "sqlite3 ended this dump with ROLLBACK because its database is corrupt: use \
-                        its .recover command to salvage the data into a new file, and restore that";
+            let what = "sqlite3 ended this dump with ROLLBACK after an error, which a comment in \
+                        it names: if the database is corrupt, salvage it into a new file with \
+                        sqlite3's .recover, and restore that";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if self.is_at_end {

@@ -46,9 +46,10 @@ impl Committed {
         match (last, is_unknown) {
             (0, true) => "Its first transaction is imported completely or not at all.".into(),
             (0, false) => "Nothing was imported.".into(),
-            (_, true) => {
-                format!("Imported: {rows}, up to line {last}, and perhaps the next batch.")
-            }
+            (_, true) => format!(
+                "Imported: {rows}, up to line {last}, and perhaps the next batch. To continue, \
+                 check the table, and pass --after with the line of its last imported row."
+            ),
             (_, false) => format!("Imported: {rows}. To continue, pass --after {last}."),
         }
     }

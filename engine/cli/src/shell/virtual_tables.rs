@@ -2,7 +2,8 @@
 //!
 //! Full-text indexes and R-trees are rebuilt: their rows are copied out of the shadow tables, these
 //! are dropped, and the virtual table is created and filled. That needs no special permission. Any
-//! other virtual table adopts its shadow tables as they are.
+//! other virtual table adopts its shadow tables as they are. So does an index of external content
+//! if the user may, because it need not have the same text as its content.
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::dump_load::VirtualTable;
@@ -26,11 +27,24 @@ pub(super) fn create(session: &mut Session, table: &VirtualTable) -> Result<(), 
         let name = &table.name;
         ShellError::NotLoadable(format!("cannot create the virtual table {name}: {why}"))
     };
-    let mut create = || Ok(rebuild(session, table)? || adopt(session, table)?);
+    let mut create = || {
+        Ok(adopt_external(session, table)? || rebuild(session, table)? || adopt(session, table)?)
+    };
     match create().map_err(|error: StatementError| failed(&error))? {
         true => Ok(()),
         false => Err(failed(&"the leader's version is too old for it")),
     }
+}
+
+/// Returns false, and changes nothing, unless it is an index of external content that this session
+/// can adopt.
+fn adopt_external(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
+    let is_external = Module::of(&table.sql).map(Module::content) == Some(Content::External);
+    let is_adopted = is_external && succeeds(session, |session| adopt(session, table))?;
+    if let Some(sql) = table.rebuilding().filter(|_| is_adopted) {
+        succeeds(session, |session| session.execute(&sql).map(|()| true))?;
+    }
+    Ok(is_adopted)
 }
 
 /// Returns false, and changes nothing, if its rows would not give the same table.

@@ -372,8 +372,29 @@ fn an_index_whose_rows_keep_their_rowids_is_restored_as_it_is() {
            INSERT INTO t (rowid, a) VALUES (1, 'cat')\" .dump > dump.sql",
     )
     .succeeded();
-    let [_, restored, http] = after_each_way(&desk, "SELECT a FROM t('cat')");
-    assert_eq!([restored, http], ["cats\n"; 2]);
+    let found = after_each_way(&desk, "SELECT a FROM t('cat')");
+    assert_eq!(found, ["cats\n"; 3]);
+}
+
+#[test]
+fn a_partial_index_without_sizes_stays_partial() {
+    let desk = Desk::new();
+    let create = "CREATE TABLE c (a); INSERT INTO c VALUES ('cat'), ('secret cat');
+        CREATE VIRTUAL TABLE t USING fts5(a, content = c, columnsize = 0);
+        INSERT INTO t (rowid, a) VALUES (1, 'cat')";
+    desk.script(create).succeeded();
+    desk.run("$R shell $A .dump > dump.sql").succeeded();
+    let found = after_each_way(&desk, "SELECT a FROM t('cat')");
+    assert_eq!(found, ["cat\n"; 3]);
+}
+
+#[test]
+fn a_dump_that_ends_before_its_transaction_is_not_restored() {
+    let desk = Desk::new();
+    desk.run("sqlite3 empty.db .dump > whole.sql; $R restore $A empty whole.sql")
+        .succeeded();
+    let cut = desk.run("head -n 1 whole.sql > cut.sql; $R restore $A cut cut.sql");
+    assert_told(&cut, &["truncated"]);
 }
 
 #[test]

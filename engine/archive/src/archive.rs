@@ -335,7 +335,7 @@ fn write_file(
     file: &Path,
     progress: &mut dyn FnMut(FileName, u64, u64),
 ) -> Result<u64> {
-    let output = WholeFile::create(file)?;
+    let output = WholeFile::create_copy(file)?;
     let mut checksums = Checksums::new(chain.scratch);
     let (mut done, total) = (0, chain.bytes(path.iter().copied()));
     let mut bytes = 0;

@@ -56,7 +56,7 @@ fn write(database: &Database, path: &Path) -> std::io::Result<()> {
             "it exists; choose an empty directory",
         ));
     }
-    let file = WholeFile::create(path)?;
+    let file = WholeFile::create_copy(path)?;
     file.file().set_permissions(Permissions::from_mode(0o600))?;
     database.write_to(file.file())?;
     file.finish()

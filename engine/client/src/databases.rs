@@ -111,7 +111,7 @@ impl Client {
                 source,
             }
         };
-        let mut file = WholeFile::create(path).map_err(cannot("create"))?;
+        let mut file = WholeFile::create_copy(path).map_err(cannot("create"))?;
         let write = |bytes: &[u8]| file.write(bytes).map_err(cannot("write"));
         let head = self.stream_backup(database, local, write, progress)?;
         file.finish().map_err(cannot("finish"))?;

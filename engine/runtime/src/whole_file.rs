@@ -6,6 +6,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// The first bytes of a database file.
+const DATABASE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 /// The first bytes of a hot rollback journal.
 const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 
@@ -23,19 +25,13 @@ impl WholeFile {
     ///
     /// # Errors
     /// Besides IO errors: the same file is already being written, the path is not a regular file,
-    /// it is among the databases of a running node, or there is a journal or WAL that SQLite would
-    /// apply to the new file.
+    /// or there is a journal or WAL that SQLite would apply to the new file.
     pub fn create(path: &Path) -> io::Result<Self> {
         reject_journal_or_wal(path).map_err(io::Error::other)?;
         if std::fs::metadata(path).is_ok_and(|existing| !existing.is_file()) {
             // The rename would replace it, even a device if this process runs as root.
             let message = "it exists and is not a regular file: give the path of a regular file";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
-        }
-        if is_among_databases_in_use(path) {
-            let message = "it is in the data directory of a running node: choose another path, and \
-                           load the file with `ringlite restore`";
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
         let mut partial = OsString::from(path);
         partial.push(".partial");
@@ -61,6 +57,19 @@ impl WholeFile {
             partial,
             is_finished: false,
         })
+    }
+
+    /// Starts a copy of a database, at a path that a user has chosen.
+    ///
+    /// # Errors
+    /// Those of [`WholeFile::create`], or the path belongs to a running node.
+    pub fn create_copy(path: &Path) -> io::Result<Self> {
+        if belongs_to_running_node(path) {
+            let message = "it is in the data directory of a running node: choose another path, and \
+                           load the file with `ringlite restore`";
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        }
+        Self::create(path)
     }
 
     /// Appends bytes.
@@ -98,11 +107,26 @@ fn directory_of(path: &Path) -> &Path {
     }
 }
 
-/// Whether the path is in `DATA/shard-N/databases`, and a node has locked `DATA`.
-fn is_among_databases_in_use(path: &Path) -> bool {
+/// Whether a node has locked a directory `DATA`, and the path is below `DATA/shard-N` or names one
+/// of the node's files in `DATA`. None of those is a database, so an earlier copy may be replaced.
+fn belongs_to_running_node(path: &Path) -> bool {
     let is_locked = |data: File| matches!(data.try_lock_shared(), Err(TryLockError::WouldBlock));
+    let is_in_use =
+        |data: &Path| data.join("identity").exists() && File::open(data).is_ok_and(is_locked);
+    let is_shard = |directory: &&Path| {
+        let name = directory.file_name().unwrap_or_default();
+        name.as_encoded_bytes().starts_with(b"shard-")
+    };
+    let is_no_database = |mut file: File| {
+        let mut start = [0; DATABASE_MAGIC.len()];
+        file.read_exact(&mut start).is_err() || start != DATABASE_MAGIC
+    };
     directory_of(path).canonicalize().is_ok_and(|directory| {
-        directory.ends_with("databases") && File::open(directory.join("../..")).is_ok_and(is_locked)
+        let shards = directory.ancestors().filter(is_shard);
+        shards.filter_map(Path::parent).any(is_in_use)
+            || (is_in_use(&directory)
+                && path.is_file()
+                && File::open(path).is_ok_and(is_no_database))
     })
 }
 

@@ -160,7 +160,7 @@ impl Session {
         };
         let local = || {
             let mut backup = block_on(self.shard().backup(self.database(), false))?;
-            let mut file = WholeFile::create(path).map_err(cannot_write)?;
+            let mut file = WholeFile::create_copy(path).map_err(cannot_write)?;
             while let Some(chunk) = block_on(backup.next())? {
                 file.write(&chunk).map_err(cannot_write)?;
             }

@@ -436,8 +436,17 @@ fn a_body_that_is_not_sql_throughout_changes_nothing() {
 fn a_copy_does_not_replace_the_file_of_a_running_node() {
     let desk = Desk::new();
     desk.script("CREATE TABLE t (a)").succeeded();
-    let copy = desk.run("cd node/shard-0/databases; $R backup $A main.db other.db");
-    assert_told(&copy, &["running node"]);
+    for path in [
+        "shard-0/databases/other.db",
+        "shard-0/hard-state",
+        "identity",
+        "lock",
+    ] {
+        let copy = desk.run(&format!("$R backup $A main.db node/{path}"));
+        assert_told(&copy, &["running node"]);
+    }
+    desk.run("$R backup $A main.db node/copy.db; $R backup $A main.db node/copy.db")
+        .succeeded();
 }
 
 /// An index of only some rows is dumped as it is, and refers to them by rowid.

@@ -123,14 +123,16 @@ fn advice(message: &str) -> &'static str {
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
     ringlite_sql::functions::add(&connection)?;
-    // A dump reaches no other file of this machine.
-    connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
     connection.pragma_update(None, "synchronous", "OFF")?;
     Ok(connection)
 }
 
 /// Runs a statement that need not be UTF-8.
 fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
+    // A dump reaches no other file of this machine, but VACUUM attaches a temporary database.
+    let attached_max = i32::from(str::from_utf8(&sql).is_ok_and(is_vacuum_in_place));
+    let limited = connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, attached_max);
+    limited.map_err(|error| error.to_string())?;
     let sql = CString::new(sql).map_err(|_| "a statement contains a NUL".to_owned())?;
     let nothing = std::ptr::null_mut();
     // SAFETY: the handle lives as long as the connection, which only this thread uses. The text
@@ -144,4 +146,10 @@ fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
                 .into_owned()),
         }
     }
+}
+
+fn is_vacuum_in_place(sql: &str) -> bool {
+    let mut words = tokens(sql);
+    (words.next()).is_some_and(|first| first.eq_ignore_ascii_case("VACUUM"))
+        && words.all(|word| word == ";" || word.eq_ignore_ascii_case("main"))
 }

@@ -39,7 +39,7 @@ pub(super) async fn run(
     let database = database_of(&context.parameters);
     leading_shard(http, database)?;
     let _running = http.batches.begin_write(database)?;
-    // A body that is not SQL throughout changes nothing.
+    // A body that cannot be split into statements changes nothing.
     let mut reader = open(file).await?;
     while let (rest, Some(_)) = read(reader).await? {
         reader = rest;

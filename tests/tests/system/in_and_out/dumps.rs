@@ -194,6 +194,18 @@ fn what_the_shell_cannot_load_names_the_way_that_can() {
 }
 
 #[test]
+fn a_restored_script_may_vacuum_but_not_into_a_file() {
+    let desk = Desk::new();
+    desk.write("plain.sql", "CREATE TABLE t (a);\nvacuum;\n");
+    desk.run("$R restore $A plain plain.sql").succeeded();
+    desk.write(
+        "into.sql",
+        "CREATE TABLE t (a); VACUUM; VACUUM INTO 'x.db';",
+    );
+    assert_told(&desk.run("$R restore $A into into.sql"), &["attached"]);
+}
+
+#[test]
 fn a_dump_that_fails_or_is_cut_off_leaves_nothing() {
     let desk = Desk::new();
     let rows: String = (1..=500)

@@ -73,7 +73,8 @@ impl Problem {
     }
 
     pub(super) fn transaction_aborted() -> Self {
-        let message = "an earlier error has aborted the transaction: send ROLLBACK, and retry it";
+        let message = "an earlier error has aborted the transaction: send ROLLBACK, unless this \
+                       was its COMMIT, and retry it";
         Self::new("SQLITE_ABORT", message)
     }
 

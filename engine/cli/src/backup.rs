@@ -2,7 +2,7 @@
 
 use std::fs::DirBuilder;
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
 use std::path::{Path, PathBuf};
 
 use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
@@ -209,15 +209,20 @@ fn stdout_error(source: io::Error) -> ClientError {
     }
 }
 
-/// A temporary SQLite file with the content of standard input or of a dump; `None` if `file` can
-/// be restored as it is.
+/// A temporary SQLite file with the content of a pipe or of a dump; `None` if `file` can be
+/// restored as it is.
 fn temporary_copy(file: &Path) -> io::Result<Option<TempPath>> {
-    let mut spooled = None;
-    if is_standard_stream(file) {
+    let spool = |pipe: &mut dyn io::Read| {
         let mut copy = tempfile::NamedTempFile::new()?;
-        io::copy(&mut io::stdin().lock(), &mut copy)?;
-        spooled = Some(copy.into_temp_path());
-    }
+        io::copy(pipe, &mut copy).map(|_| copy.into_temp_path())
+    };
+    let spooled = if is_standard_stream(file) {
+        Some(spool(&mut io::stdin().lock())?)
+    } else if file.metadata().is_ok_and(|it| it.file_type().is_fifo()) {
+        Some(spool(&mut std::fs::File::open(file)?)?)
+    } else {
+        None
+    };
     let file = spooled.as_deref().unwrap_or(file);
     match dump_file::is_dump(file) {
         true => dump_file::load(file).map(Some),

@@ -5,7 +5,6 @@
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use ringlite_syntax::dump_load::{VirtualTable, foreign_key_advice, resets_counters};
@@ -21,11 +20,8 @@ use super::text_file::TextFile;
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;
 
-/// Whether a file begins as a dump does. A pipe cannot be looked into, and can be nothing else.
+/// Whether a file begins as a dump does.
 pub(super) fn is_dump(path: &Path) -> bool {
-    if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) {
-        return true;
-    }
     let mut start = Vec::new();
     let text = File::open(path).and_then(|file| TextFile::new(file, None));
     // Whoever opens it as a database tells what is wrong with it.

@@ -14,7 +14,7 @@ use tempfile::{NamedTempFile, TempPath};
 use super::ClientError;
 use ringlite_changes::configuration::Configuration;
 use ringlite_changes::restore;
-use ringlite_runtime::whole_file::reject_journal_or_wal;
+use ringlite_runtime::whole_file::{is_database_of_running_node, reject_journal_or_wal};
 
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 
@@ -38,18 +38,24 @@ impl SourceFile {
     ///
     /// # Errors
     /// [`ClientError::File`] if the file cannot be read. [`ClientError::NotRestorable`] if it is
-    /// corrupt, or part of the database is still in its journal or WAL.
+    /// corrupt, or part of the database is still in its journal, its WAL or a running node's log.
     pub fn open(path: &Path, check: bool) -> Result<Self, ClientError> {
+        let rejected = |reason: &dyn std::fmt::Display| ClientError::NotRestorable {
+            path: path.to_owned(),
+            reason: reason.to_string(),
+        };
+        if is_database_of_running_node(path) {
+            return Err(rejected(
+                &"it belongs to a running node, and may lack the latest commits: copy the \
+                  database with `ringlite backup`, and restore that copy",
+            ));
+        }
         let cannot = |action| move |source| file_error(path, action, source);
         let file = File::open(path).map_err(cannot("open"))?;
         let metadata = file.metadata().map_err(cannot("examine"))?;
         let mut header = Vec::new();
         let start = (&file).take(HEADER_BYTES as u64).read_to_end(&mut header);
         start.map_err(cannot("read"))?;
-        let rejected = |reason: &dyn std::fmt::Display| ClientError::NotRestorable {
-            path: path.to_owned(),
-            reason: reason.to_string(),
-        };
         file_header::check_header(&header, metadata.len()).map_err(|reason| rejected(&reason))?;
         reject_journal_or_wal(path).map_err(|reason| rejected(&reason))?;
         let reader = open_reader(path, file_header::is_in_wal_mode(&header), check)

@@ -1,9 +1,9 @@
 //! Atomic, durable file writes, and checks that a file which is read is self-contained.
 
 use std::ffi::OsString;
-use std::fs::{File, TryLockError};
+use std::fs::{File, Permissions, TryLockError};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// The first bytes of a database file.
@@ -59,7 +59,8 @@ impl WholeFile {
         })
     }
 
-    /// Starts a copy of a database, at a path that a user has chosen.
+    /// Starts a copy of a database, at a path that a user has chosen. It gets the permissions of
+    /// the file that it replaces.
     ///
     /// # Errors
     /// Those of [`WholeFile::create`], or the path belongs to a running node.
@@ -69,7 +70,14 @@ impl WholeFile {
                            load the file with `ringlite restore`";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
-        Self::create(path)
+        let copy = Self::create(path)?;
+        if let Ok(replaced) = std::fs::metadata(path) {
+            // After a crash, the next attempt must be able to overwrite the partial file.
+            let mode = (replaced.mode() & 0o777) | 0o200;
+            // Some file systems have no permissions.
+            let _ = copy.file.set_permissions(Permissions::from_mode(mode));
+        }
+        Ok(copy)
     }
 
     /// Appends bytes.
@@ -107,12 +115,23 @@ fn directory_of(path: &Path) -> &Path {
     }
 }
 
-/// Whether a node has locked a directory `DATA`, and the path is below `DATA/shard-N` or names one
-/// of the node's files in `DATA`. None of those is a database, so an earlier copy may be replaced.
-fn belongs_to_running_node(path: &Path) -> bool {
+/// Whether it is the data directory of a running node.
+fn is_in_use(data: &Path) -> bool {
     let is_locked = |data: File| matches!(data.try_lock_shared(), Err(TryLockError::WouldBlock));
-    let is_in_use =
-        |data: &Path| data.join("identity").exists() && File::open(data).is_ok_and(is_locked);
+    data.join("identity").exists() && File::open(data).is_ok_and(is_locked)
+}
+
+/// Whether it is a file in `DATA/shard-N/databases` of a running node. Such a file lacks the
+/// commits since the last checkpoint.
+pub fn is_database_of_running_node(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|path| {
+        directory_of(&path).ends_with("databases") && path.ancestors().nth(3).is_some_and(is_in_use)
+    })
+}
+
+/// Whether the path is below `DATA/shard-N` of a running node, or names one of the node's files in
+/// `DATA` itself. None of those is a database, so an earlier copy there may be replaced.
+fn belongs_to_running_node(path: &Path) -> bool {
     let is_shard = |directory: &&Path| {
         let name = directory.file_name().unwrap_or_default();
         name.as_encoded_bytes().starts_with(b"shard-")
@@ -149,7 +168,7 @@ pub fn reject_journal_or_wal(path: &Path) -> Result<(), String> {
     if read.is_ok() && start == JOURNAL_MAGIC {
         return Err(format!(
             "it has a hot journal, {}: an application is writing to it, or crashed in a \
-             transaction; open it once with sqlite3 to roll that back",
+             transaction; run sqlite3 FILE 'PRAGMA quick_check' to roll that back",
             journal.display()
         ));
     }

@@ -461,6 +461,26 @@ fn a_copy_does_not_replace_the_file_of_a_running_node() {
         .succeeded();
 }
 
+#[test]
+fn the_file_of_a_running_node_is_not_restored() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let restored = desk.run("$R restore --replace $A main.db node/shard-0/databases/main.db");
+    assert_told(&restored, &["running node", "ringlite backup"]);
+}
+
+#[test]
+fn a_copy_keeps_its_permissions_and_is_restored_from_a_pipe() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t AS SELECT 7").succeeded();
+    let found = desk.run(
+        "{ $R backup $A main.db copy.db; chmod 640 copy.db; $R backup $A main.db copy.db
+           $R restore $A piped <(cat copy.db); } >/dev/null
+         stat --format %a copy.db; $R shell $A --db piped --format list 'SELECT * FROM t'",
+    );
+    assert_eq!(found.succeeded(), "640\n7\n");
+}
+
 /// An index of only some rows is dumped as it is, and refers to them by rowid.
 #[test]
 fn a_partial_full_text_index_finds_its_rows_after_a_load() {

@@ -60,7 +60,7 @@ impl WholeFile {
     }
 
     /// Starts a copy of a database, at a path that a user has chosen. It gets the permissions of
-    /// the file that it replaces.
+    /// the file that it replaces, and its owner may write to it.
     ///
     /// # Errors
     /// Those of [`WholeFile::create`], or the path belongs to a running node.
@@ -129,20 +129,20 @@ pub fn is_database_of_running_node(path: &Path) -> bool {
     })
 }
 
-/// Whether the path is below `DATA/shard-N` of a running node, or names one of the node's files in
-/// `DATA` itself. None of those is a database, so an earlier copy there may be replaced.
+/// Whether the path is below `DATA/shard-N` or `DATA/webhook` of a running node, or names a file
+/// with the node's data in `DATA` itself. An earlier copy or an empty file there may be replaced.
 fn belongs_to_running_node(path: &Path) -> bool {
-    let is_shard = |directory: &&Path| {
+    let is_of_node = |directory: &&Path| {
         let name = directory.file_name().unwrap_or_default();
-        name.as_encoded_bytes().starts_with(b"shard-")
+        name.as_encoded_bytes().starts_with(b"shard-") || name == "webhook"
     };
     let is_no_database = |mut file: File| {
         let mut start = [0; DATABASE_MAGIC.len()];
-        file.read_exact(&mut start).is_err() || start != DATABASE_MAGIC
+        (file.read(&mut start)).is_ok_and(|bytes| bytes > 0 && start != DATABASE_MAGIC)
     };
     directory_of(path).canonicalize().is_ok_and(|directory| {
-        let shards = directory.ancestors().filter(is_shard);
-        shards.filter_map(Path::parent).any(is_in_use)
+        let inner = directory.ancestors().filter(is_of_node);
+        inner.filter_map(Path::parent).any(is_in_use)
             || (is_in_use(&directory)
                 && path.is_file()
                 && File::open(path).is_ok_and(is_no_database))

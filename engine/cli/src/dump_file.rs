@@ -90,7 +90,11 @@ fn rebuild_full_text_indexes(connection: &Connection) -> rusqlite::Result<()> {
         .prepare("SELECT name, sql FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE %'")?;
     let tables = query.query_map([], |row| {
         let (name, sql) = row.try_into()?;
-        Ok(VirtualTable { name, sql })
+        Ok(VirtualTable {
+            name,
+            sql,
+            keeps_rowids: false,
+        })
     })?;
     // A name that is not UTF-8 cannot be written in a statement here.
     for sql in Vec::from_iter(tables.flatten().filter_map(|table| table.rebuilding())) {

@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use crate::rows::{RowBatch, Value};
 use data_encoding::HEXUPPER;
 
+use crate::dump_load::ROWIDS_KEPT;
 use crate::literal::{like_any, quoted, real_literal, text_literal};
 use crate::tokens::{all_tokens, tokens};
 use crate::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows, sizes};
@@ -246,10 +247,14 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         // Loaders recognise this INSERT by its plain literals.
         let literal = |text: &String| format!("'{}'", text.replace('\'', "''"));
         let [name, sql] = [&table.name, &table.sql].map(literal);
+        let end = match table.module.map(Module::content) {
+            Some(Content::External) => ROWIDS_KEPT,
+            _ => ";",
+        };
         self.print(&format!(
             "PRAGMA writable_schema=ON;\n\
              INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
-             VALUES('table',{name},{name},0,{sql});\n"
+             VALUES('table',{name},{name},0,{sql}){end}\n"
         ))?;
         for shadow in shadows(&table.name, &table.sql) {
             let wanted = format!("name = {}", text_literal(shadow.as_bytes()));

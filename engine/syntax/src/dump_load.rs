@@ -24,6 +24,9 @@ pub const STATEMENT_BYTES_MAX: usize = 160 << 20;
 /// The longest statement that a node compiles.
 pub const SQL_BYTES_MAX: usize = 16 << 20;
 
+/// Ends the statement by which Ringlite's dump adds an index of external content.
+pub(crate) const ROWIDS_KEPT: &str = " /* with rowids */;";
+
 /// Shorter literals stay in the statement.
 const PARAMETER_BYTES_MIN: usize = 1 << 10;
 
@@ -48,6 +51,8 @@ pub struct VirtualTable {
     pub name: String,
     /// Its `CREATE VIRTUAL TABLE` statement.
     pub sql: String,
+    /// Whether the dump says that the rows of its external content have kept their rowids.
+    pub keeps_rowids: bool,
 }
 
 impl VirtualTable {
@@ -226,10 +231,15 @@ fn inserted_virtual_table(sql: &str) -> Option<VirtualTable> {
     if !matches!(tokens(sql).nth(2)?, "sqlite_schema" | "sqlite_master") {
         return None;
     }
+    let keeps_rowids = sql.trim_end().ends_with(ROWIDS_KEPT);
     let strings = tokens(sql).filter(|token| token.starts_with('\''));
     let [_, name, _, sql] = strings.map(unquoted).collect::<Vec<_>>().try_into().ok()?;
     sql.starts_with("CREATE VIRTUAL TABLE ")
-        .then_some(VirtualTable { name, sql })
+        .then_some(VirtualTable {
+            name,
+            sql,
+            keeps_rowids,
+        })
 }
 
 /// An INSERT with its long literals as parameters, unless it has parameters already.

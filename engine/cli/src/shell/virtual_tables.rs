@@ -40,7 +40,10 @@ pub(super) fn create(session: &mut Session, table: &VirtualTable) -> Result<(), 
 /// can adopt.
 fn adopt_external(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
     let is_external = Module::of(&table.sql).map(Module::content) == Some(Content::External);
-    let is_adopted = is_external && succeeds(session, |session| adopt(session, table))?;
+    // Only the table of sizes can show that the dump has renumbered the content.
+    let is_checkable = table.keeps_rowids || sizes(&table.name, &table.sql).is_some();
+    let is_adopted =
+        is_external && is_checkable && succeeds(session, |session| adopt(session, table))?;
     if let Some(sql) = table.rebuilding().filter(|_| is_adopted) {
         succeeds(session, |session| session.execute(&sql).map(|()| true))?;
     }
@@ -49,7 +52,7 @@ fn adopt_external(session: &mut Session, table: &VirtualTable) -> Result<bool, S
 
 /// Returns false, and changes nothing, if its rows would not give the same table.
 fn rebuild(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
-    let VirtualTable { name, sql } = table;
+    let VirtualTable { name, sql, .. } = table;
     let module = match Module::of(sql) {
         Some(module) if module.content() != Content::None => module,
         Some(_) => return Ok(false),

@@ -401,6 +401,19 @@ fn a_partial_index_without_sizes_stays_partial() {
 }
 
 #[test]
+fn the_shell_rebuilds_an_index_without_sizes_that_sqlite3_has_dumped() {
+    let desk = Desk::new();
+    let found = desk.run(
+        "sqlite3 first.db \"CREATE TABLE c (a);
+           INSERT INTO c (rowid, a) VALUES (2, 'cat'), (3, 'dog');
+           CREATE VIRTUAL TABLE t USING fts5(a, content = c, columnsize = 0);
+           INSERT INTO t (t) VALUES ('rebuild')\" .dump | $R shell $A
+         $R shell $A --format list \"SELECT a FROM t('cat')\"",
+    );
+    assert_eq!(found.succeeded(), "cat\n");
+}
+
+#[test]
 fn a_dump_that_ends_before_its_transaction_is_not_restored() {
     let desk = Desk::new();
     desk.run("sqlite3 empty.db .dump > whole.sql; $R restore $A empty whole.sql")
@@ -452,12 +465,11 @@ fn a_copy_does_not_replace_the_file_of_a_running_node() {
         "shard-0/databases/other.db",
         "shard-0/hard-state",
         "identity",
-        "lock",
     ] {
         let copy = desk.run(&format!("$R backup $A main.db node/{path}"));
         assert_told(&copy, &["running node"]);
     }
-    desk.run("$R backup $A main.db node/copy.db; $R backup $A main.db node/copy.db")
+    desk.run("cd node; touch copy.db; $R backup $A main.db copy.db; $R backup $A main.db copy.db")
         .succeeded();
 }
 

@@ -442,8 +442,19 @@ fn requests_that_fail_for_memory_report_what_they_have_committed() {
                  INSERT INTO t SELECT i, hex(zeroblob(1500)) FROM n RETURNING *";
     let queue = "/db/execute?queue&wait&transaction&database=app";
     assert_eq!(post(queue, json!([write]).to_string()), 409);
-    let script = format!("DELETE FROM t;\nSELECT '{}';\n", "x".repeat(8_000_000));
-    assert_eq!(post("/db/load?database=app", script), 409);
+    let load = |sql: &str| {
+        let script = format!("CREATE TABLE loaded (a);\n{sql};\n");
+        let status = post("/db/load?database=app", script);
+        let is_created = connect(&nodes.addresses()).query("SELECT * FROM loaded", &[]);
+        (status, is_created.is_ok())
+    };
+    // A statement that is too long is found before the script runs.
+    let long = format!("SELECT '{}'", "x".repeat(8_000_000));
+    assert_eq!(load(&long), (413, false));
+    assert_eq!(
+        load("INSERT INTO t VALUES (0, randomblob(20000000))"),
+        (409, true)
+    );
     let sql = "DELETE FROM t; INSERT INTO t VALUES (0, randomblob(20000000))";
     let requests = json!({"requests": [{"type": "sequence", "sql": sql}]});
     let results = crate::http::results(address, "/hrana/app/v2/pipeline", &requests);

@@ -8,6 +8,7 @@ use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
 use ringlite_tests::certificates;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
+use ringlite_tests::trace;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -91,6 +92,22 @@ fn an_import_adds_all_users_or_none() {
         server.log_in(user, &format!("secret-{number}")).unwrap();
     }
     assert!(server.log_in("admin", "secret-1").is_err());
+}
+
+/// On a busy machine, such a thread would delay the end of the process, even after a kill.
+#[test]
+fn the_thread_of_idle_priority_ends_after_its_checks() {
+    let server = Server::with_users();
+    for (user, password) in [("reader", "secret-1"), ("admin", "secret-2")] {
+        server.log_in(user, password).unwrap();
+        wait_until("the thread has ended", || {
+            let threads = trace::threads(server.nodes.process_of(0));
+            match threads.iter().any(|(_, name)| name == "ringlite-argon2") {
+                true => Err(format!("{threads:?}")),
+                false => Ok(()),
+            }
+        });
+    }
 }
 
 #[test]

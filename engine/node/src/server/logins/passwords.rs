@@ -20,6 +20,8 @@ const CHECKS_MAX: usize = 64;
 /// On a busy machine, a check at idle priority can take a minute. After this time it is repeated at
 /// normal priority, so a flood of wrong passwords takes only a few per cent of a core that way.
 const IDLE_CHECK_TIME_MAX: Duration = Duration::from_millis(500);
+/// How long the thread of idle priority waits for another check.
+const IDLE_THREAD_WAIT: Duration = Duration::from_millis(200);
 /// The number of successful checks that are cached.
 const CACHED_MAX: usize = 4_096;
 
@@ -125,25 +127,36 @@ impl Passwords {
 
 fn start(cores: WorkerCores) -> flume::Sender<Check> {
     let (checks, waiting) = flume::bounded::<Check>(CHECKS_MAX);
+    spawn("ringlite-login", cores.clone(), move || {
+        let mut idle: Option<flume::Sender<Check>> = None;
+        // The caller may have disconnected.
+        for check in waiting.iter().filter(|it| !it.correct.is_disconnected()) {
+            idle.take_if(|idle| idle.is_disconnected());
+            match ringlite_sql::memory::limit_bytes() {
+                // A check without CPU time would keep its memory, while its repetition needs more.
+                Some(_) => check.run(),
+                None => check.delegate(idle.get_or_insert_with(|| start_idle(cores.clone()))),
+            }
+        }
+    });
+    checks
+}
+
+/// Starts the thread of idle priority. It ends when it has no work, because the last thread of an
+/// exiting process frees its memory and files, which would take this one minutes on a busy machine.
+fn start_idle(cores: WorkerCores) -> flume::Sender<Check> {
     let (idle, delegated) = flume::bounded::<Check>(0);
-    spawn("ringlite-argon2", cores.clone(), move || {
+    spawn("ringlite-argon2", cores, move || {
         // Any other thread on its core takes priority. With only a nice value, this thread would
         // still get time slices of milliseconds. Without privileges it cannot undo this.
         if let Err(error) = ringlite_runtime::machine::priority::make_idle() {
             debug!("cannot lower the priority of password checks: {error}");
         }
-        delegated.iter().for_each(Check::run);
+        while let Ok(check) = delegated.recv_timeout(IDLE_THREAD_WAIT) {
+            check.run();
+        }
     });
-    spawn("ringlite-login", cores, move || {
-        // The caller may have disconnected.
-        let wanted = waiting.iter().filter(|it| !it.correct.is_disconnected());
-        wanted.for_each(|check| match ringlite_sql::memory::limit_bytes() {
-            // A check that gets no CPU time would keep its memory, while its repetition needs more.
-            Some(_) => check.run(),
-            None => check.delegate(&idle),
-        });
-    });
-    checks
+    idle
 }
 
 fn spawn(name: &str, cores: WorkerCores, body: impl FnOnce() + Send + 'static) {

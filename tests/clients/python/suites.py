@@ -81,7 +81,8 @@ def main() -> int:
     folder.mkdir(parents=True, exist_ok=True)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     pytest = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"]
-    pytest += ["--timeout=120", *options]
+    # One test of dqlite-dbapi has 5,000 commits, which take minutes while other stages run.
+    pytest += ["--timeout=600", *options]
     failed = []
     with nodes.cluster(3) as started:
         addresses = list(started)

@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringlite_runtime::machine::disk;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::machine;
@@ -147,7 +146,9 @@ impl SmallDisk {
         let mut step_max = u64::MAX;
         while step_max >= 4096 {
             let space = statvfs(&self.0).unwrap();
-            let excess = disk::free_bytes(&space, space.f_bavail).saturating_sub(free_bytes);
+            // A full XFS can briefly report a negative number.
+            let blocks = space.f_bavail.cast_signed().max(0).cast_unsigned();
+            let excess = (blocks * space.f_frsize).saturating_sub(free_bytes);
             if excess == 0 {
                 break;
             }

@@ -84,6 +84,7 @@ mod content_digest;
 mod creation;
 mod database;
 mod digest_computation;
+mod disk;
 mod disk_wait;
 mod epoch;
 mod error;
@@ -150,6 +151,7 @@ pub use creation::{
     create_database_file, create_marked_database_file, first_page, validate_database_name,
 };
 pub use database::Database;
+pub use disk::Disk;
 pub use disk_wait::{DiskWait, Missing, with_disk_wait};
 pub use error::{VfsError, is_disk_full};
 pub use extensions::Extension;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::{disk_wait, spawn_aside};
+use crate::{Disk, disk_wait, spawn_aside};
 
 /// Makes file names unique if the file system cannot create unnamed files.
 static NAME_COUNTER: AtomicU64 = AtomicU64::new(0);
@@ -123,11 +123,9 @@ impl UnnamedFile {
         let end = offset.saturating_add(from.len() as u64);
         if end > self.granted_bytes.load(Ordering::Relaxed) {
             if let Owner::Statement { modest_bytes } = self.owner {
-                let disk = rustix::fs::fstatvfs(&self.file)?;
-                // A full XFS can briefly report a negative number.
-                let free_bytes = disk.f_bavail.cast_signed().max(0).cast_unsigned() * disk.f_frsize;
+                let disk = Disk::of(&self.file)?;
                 let counts = if end <= modest_bytes { 4 } else { 1 };
-                if !has_free_space(counts * free_bytes, disk.f_blocks * disk.f_frsize) {
+                if !has_free_space(counts * disk.free_bytes, disk.bytes) {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
             }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{Error, Result};
-use ringlite_runtime::machine::disk::free_bytes;
+use ringlite_vfs::Disk;
 use rusqlite::{Connection, OpenFlags, ffi};
 use tempfile::NamedTempFile;
 
@@ -56,10 +56,10 @@ impl ScratchFile {
 
     /// Fails unless the disk has space for `bytes` more.
     pub(super) fn check_space(&self, bytes: u64) -> Result<()> {
-        let disk = rustix::fs::fstatvfs(self.named()).map_err(|error| file_error(&error.into()))?;
-        let reserve = RESERVE_BYTES_MAX.min(disk.f_blocks * disk.f_frsize / 10);
+        let disk = Disk::of(self.named().as_file()).map_err(|error| file_error(&error))?;
+        let reserve = RESERVE_BYTES_MAX.min(disk.bytes / 10);
         // Some file systems do not report their size.
-        let fits = disk.f_blocks == 0 || free_bytes(&disk, disk.f_bavail) >= reserve + bytes;
+        let fits = disk.bytes == 0 || disk.free_bytes >= reserve + bytes;
         match fits || self.bytes + bytes <= SMALL_BYTES {
             true => Ok(()),
             false => Err(file_error(&io::ErrorKind::StorageFull.into())),

@@ -11,8 +11,7 @@ use std::time::Duration;
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
-use ringlite_runtime::machine::disk::free_bytes;
-use ringlite_vfs::is_disk_full;
+use ringlite_vfs::{Disk, is_disk_full};
 
 use super::branch::Branch;
 use super::directory_lock::DirectoryLock;
@@ -361,10 +360,9 @@ pub fn disk_use(root: &Path) -> DiskUse {
     let logs = (0..count_shards(root)).map(|shard| shard_directory::log_in(root, shard));
     let files = logs.filter_map(|log| log.read_dir().ok()).flatten();
     let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * BLOCK_BYTES));
-    let space = rustix::fs::statvfs(root).ok();
     DiskUse {
         log_bytes: sizes.sum(),
-        free_bytes: space.map_or(0, |space| free_bytes(&space, space.f_bavail)),
+        free_bytes: Disk::at(root).map_or(0, |disk| disk.free_bytes),
     }
 }
 

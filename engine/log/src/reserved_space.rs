@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringlite_runtime::machine::disk::free_bytes;
+use ringlite_vfs::Disk;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
@@ -97,8 +97,7 @@ impl ReservedSpace {
 
     /// Whether the disk is known to have less free space than this.
     fn has_less(&self, bytes: u64) -> bool {
-        let disk = rustix::fs::statvfs(&self.directory);
-        disk.is_ok_and(|it| it.f_blocks > 0 && free_bytes(&it, it.f_bavail) < bytes)
+        Disk::at(&self.directory).is_ok_and(|disk| disk.bytes > 0 && disk.free_bytes < bytes)
     }
 }
 
@@ -110,8 +109,8 @@ pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let allocated = file.and_then(|file| {
         let missing_bytes = bytes.saturating_sub(file.metadata()?.len());
         // A failing allocation would take the last free blocks from other files for a moment.
-        let disk = rustix::fs::fstatvfs(&file)?;
-        if disk.f_blocks > 0 && free_bytes(&disk, disk.f_bfree) < missing_bytes {
+        let disk = Disk::of(&file)?;
+        if disk.bytes > 0 && disk.unused_bytes < missing_bytes {
             return Err(Errno::NOSPC.into());
         }
         if missing_bytes == 0 {

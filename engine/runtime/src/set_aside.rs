@@ -6,7 +6,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::machine::disk::free_bytes;
 use crate::whole_file::WholeFile;
 
 /// SQLite's files that may hold the latest commits of a database. They move first, so that an
@@ -62,16 +61,20 @@ impl SetAside {
     /// stays, because the file may be partly repaired by now.
     ///
     /// # Errors
-    /// The file system reports one, or lacks the space.
-    pub fn copy_outvoted(&self, name: &str, id: u64) -> io::Result<()> {
+    /// The file system reports one, or `free_bytes` finds too little space in the copy's directory.
+    pub fn copy_outvoted(
+        &self,
+        name: &str,
+        id: u64,
+        free_bytes: impl FnOnce(&Path) -> io::Result<u64>,
+    ) -> io::Result<()> {
         let path = self.directory.join(format!("{name}.outvoted-{id}"));
         if path.exists() {
             return Ok(());
         }
         let mut source = File::open(self.databases.join(name))?;
         self.create_directory()?;
-        let space = rustix::fs::statvfs(&self.directory)?;
-        if source.metadata()?.len() > free_bytes(&space, space.f_bavail) {
+        if source.metadata()?.len() > free_bytes(&self.directory)? {
             return Err(ErrorKind::StorageFull.into());
         }
         let copy = WholeFile::create(&path)?;

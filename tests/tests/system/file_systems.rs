@@ -1,6 +1,7 @@
 //! Nodes on XFS and btrfs: full disks with copy-on-write, and sectors that are larger than a block
 //! of the log.
 
+use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -10,6 +11,7 @@ use ringlite::Client;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::small_disk::{FileSystem, SmallDisk};
 use ringlite_tests::{machine, scene};
+use ringlite_vfs::Disk;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DISK_BYTES: usize = 96 << 20;
@@ -64,6 +66,23 @@ fn a_copied_directory_on_a_full_xfs_can_be_written_and_drop_a_database() {
     (0..30).for_each(|_| write(&nodes, "app", OVERWRITE));
     nodes.leader().drop_database("other").unwrap();
     assert_eq!(nodes.words(0).matches("listening on").count(), 2);
+}
+
+/// Otherwise a fast writer fills the disk before the node finds it nearly full.
+#[test]
+fn data_that_btrfs_has_not_committed_is_not_free_space() {
+    const BYTES: u64 = 2 << 20;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let disk = SmallDisk::for_node_with(directory.path(), 0, DISK_BYTES, FileSystem::Btrfs);
+    let mut file = tempfile::NamedTempFile::new_in(disk.path()).unwrap();
+    let before = Disk::at(disk.path()).unwrap().free_bytes;
+    for written in [BYTES, 2 * BYTES] {
+        file.write_all(&vec![1; BYTES as usize]).unwrap();
+        file.as_file().sync_data().unwrap();
+        for after in [Disk::at(disk.path()), Disk::of(file.as_file())] {
+            assert_eq!(before - after.unwrap().free_bytes, written);
+        }
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use ringlite_tests::machine;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::scene::integer;
 use ringlite_tests::small_disk::SmallDisk;
+use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -373,7 +374,10 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
     site.wait_for_reserve();
     let mut filler = Vec::new();
     for _ in 0..5 {
+        // Filling a btrfs takes so long that the node could release its ballast to the filler.
+        site.nodes.signal(0, Signal::STOP);
         filler.push(site.disks[0].fill(0));
+        site.nodes.signal(0, Signal::CONT);
         site.nodes.kill(0);
         site.nodes.restart(0);
         assert_eq!(integer(&mut site.client(), "SELECT count(*) FROM t"), 1);

@@ -13,9 +13,9 @@ use std::rc::Rc;
 
 use ringlite_changes::{Change, ChangeCursor, ChangedTable};
 use ringlite_replica::rows::Value;
-use ringlite_runtime::machine::disk::free_bytes;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_syntax::table_change::TableChange;
+use ringlite_vfs::Disk;
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension as _, params};
 use serde::de::DeserializeOwned;
@@ -219,8 +219,7 @@ impl Mirror {
         if self.written_bytes / SPACE_CHECK_BYTES == checks {
             return Ok(());
         }
-        let disk = rustix::fs::statvfs(&self.directory)?;
-        match free_bytes(&disk, disk.f_bavail) > 2 * self.written_bytes {
+        match Disk::at(&self.directory)?.free_bytes > 2 * self.written_bytes {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::StorageFull,

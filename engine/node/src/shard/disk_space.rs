@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use ringlite_log::Log;
 use ringlite_replica::{DiskSpace, Input, Replica, ShardPlace};
-use ringlite_runtime::machine::disk::free_bytes;
+use ringlite_vfs::Disk;
 
 use super::handles::Shards;
 use super::replica_handle::ReplicaHandle;
@@ -81,9 +81,9 @@ impl DiskMonitor {
 
     /// `None` if the file system does not report its size.
     fn free_and_reserve_bytes(&self) -> Option<(u64, u64)> {
-        let disk = rustix::fs::statvfs(self.log.directory()).ok()?;
-        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 20);
-        (disk.f_blocks > 0).then(|| (free_bytes(&disk, disk.f_bavail), reserve_bytes))
+        let disk = Disk::at(self.log.directory()).ok()?;
+        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.bytes / 20);
+        (disk.bytes > 0).then_some((disk.free_bytes, reserve_bytes))
     }
 
     fn report_own_disk(&self, is_full: bool, required_bytes: u64) {

@@ -3,7 +3,6 @@
 pub mod awake;
 pub mod core_claims;
 pub mod cores;
-pub mod disk;
 pub mod huge_pages;
 pub mod memory_limit;
 pub mod priority;

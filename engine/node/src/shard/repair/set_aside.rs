@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use ringlite_replica::{DatabaseId, Result};
 use ringlite_runtime::executor;
 use ringlite_runtime::set_aside::SetAside;
+use ringlite_vfs::Disk;
 
 use super::{Repairs, failed};
 
@@ -23,7 +24,9 @@ impl Repairs {
         };
         let set_aside = SetAside::of(self.sql.borrow().directory());
         let name = file.name.clone();
-        match executor::unblock_write(move || set_aside.copy_outvoted(&name, id.0.0)).await {
+        let copy =
+            move || set_aside.copy_outvoted(&name, id.0.0, |it| Ok(Disk::at(it)?.free_bytes));
+        match executor::unblock_write(copy).await {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::StorageFull => {
                 return Err(failed(&format!("cannot first keep a copy of it: {error}")));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, LogIndex};
 use ringlite_replica::{DatabaseId, Input, Replica, ShardPlace, SnapshotHead, SnapshotOutcome};
-use ringlite_runtime::machine::disk::free_bytes;
+use ringlite_vfs::Disk;
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::bytes_in;
@@ -158,8 +158,7 @@ impl SnapshotReceiver {
     }
 
     fn free_bytes(&self) -> u64 {
-        let disk = rustix::fs::statvfs(self.area().databases());
-        disk.map_or(u64::MAX, |it| free_bytes(&it, it.f_bavail))
+        Disk::at(&self.area().databases()).map_or(u64::MAX, |disk| disk.free_bytes)
     }
 
     /// The response to an offer that is known not to fit. The space of a partial snapshot is then

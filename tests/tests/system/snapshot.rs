@@ -326,9 +326,10 @@ fn a_member_gets_past_a_damaged_record_of_an_idle_leader() {
     }
     let leader = scene::leader_of(&mut cluster);
     let records = segments::records(&cluster.data_of(leader));
+    // It may already have the next entry, if that is a configuration.
     let record = records
         .iter()
-        .find(|record| record.index > missed_from.applied && record.payload_bytes > 0);
+        .find(|record| record.index > missed_from.applied && record.payload_bytes > ROW_BYTES);
     record.unwrap().flip_a_bit();
     cluster.start_node(behind).unwrap();
     scene::assert_identical(&mut cluster, DATABASE);

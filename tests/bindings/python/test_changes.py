@@ -61,4 +61,10 @@ def test_a_watch_returns_after_a_change(capturing: Capturing) -> None:
     position = connection.position
     assert node.wait_for_change("main", position, 0.01) is None
     connection.execute("DELETE FROM t")
-    assert node.wait_for_change("main", position, 60) == connection.position
+    changed = node.wait_for_change("main", position, 60)
+    assert changed is not None
+    # The node's own entries can follow the commit, so the last two may differ.
+    before, after, latest = (
+        int(it.rpartition("-")[2]) for it in (position, changed, connection.position)
+    )
+    assert before < after <= latest

@@ -85,7 +85,7 @@ fn leave_behind(cluster: &mut LocalCluster, id: usize, megabytes: usize) {
 }
 
 /// Behind which entry the log of a node begins, by its manifest (docs/FORMAT.md).
-fn log_base(data: &Path) -> u64 {
+pub(super) fn log_base(data: &Path) -> u64 {
     let manifest = std::fs::read(data.join("shard-0/manifest.a")).unwrap();
     u64::from_le_bytes(manifest[48..56].try_into().unwrap())
 }

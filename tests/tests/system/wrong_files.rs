@@ -12,6 +12,7 @@ use ringlite::{Client, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
 
 use super::http::status_of;
+use super::snapshot::log_base;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const SUFFIXES: [&str; 2] = ["", ".sum"];
@@ -176,11 +177,16 @@ fn a_member_that_lags_supplies_the_pages_of_an_idle_database() {
     client
         .execute("CREATE TABLE large AS SELECT 0 AS a", &[])
         .unwrap();
+    let missed = client.digest("tenant-0", 0).unwrap().applied;
     for _ in 0..12 {
         client
             .execute("UPDATE large SET a = randomblob(8000000)", &[])
             .unwrap();
     }
+    wait_until("a compacted log", || match log_base(&nodes.nodes[0].data) {
+        base if base > missed => Ok(()),
+        base => Err(format!("it begins after {base}")),
+    });
     close_files(&nodes, 1);
     nodes.stop(1);
     std::fs::remove_file(path_of(&nodes, 0, "app")).unwrap();

@@ -4,7 +4,6 @@
 //! `TRANSFERS`, `STOPS` and `FAILOVERS` set how often leadership is moved, the leader is stopped,
 //! and the leader is killed (3 each unless told).
 
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,8 @@ use ringlite_tests::oracle::{self, Oracle};
 use ringlite_tests::process::size;
 use rustix::process::Signal;
 use tempfile::TempDir;
+
+use super::snapshot::log_base;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DATABASE: &str = "main";
@@ -108,10 +109,6 @@ fn an_empty_node_joins_after_the_log_was_cut() {
             .execute("INSERT INTO t VALUES (randomblob(100000))", &[])
             .unwrap();
     }
-    let log_base = |data: &Path| {
-        let manifest = std::fs::read(data.join("shard-0/manifest.a")).unwrap();
-        u64::from_le_bytes(manifest[48..56].try_into().unwrap())
-    };
     wait_until("cut", || {
         let base = log_base(&nodes.nodes[0].data);
         (base > 50).then_some(()).ok_or_else(|| base.to_string())

@@ -179,6 +179,7 @@ impl Settings {
         config.write_queue_max = self.write_queue_max;
         config.batches_in_flight_max = self.batches_in_flight_max;
         config.uncommitted_bytes_max = self.uncommitted_bytes_max;
+        config.unapplied_bytes_max = self.uncommitted_bytes_max;
         config.part_bytes = self.part_bytes;
         config.large_bytes = self.large_bytes;
         config.checkpoint_bytes = self.checkpoint_bytes;

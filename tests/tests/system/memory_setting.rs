@@ -163,6 +163,33 @@ fn two_gigabytes_stay_within_the_setting() {
     assert!(peak_of_large_work("64MiB", 2_000_000_000, 500) < 64);
 }
 
+/// The log has these 120 MB in about 1 MB, which the leader sends at once.
+#[test]
+fn a_follower_that_catches_up_with_sparse_pages_stays_within_the_setting() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = small_node(directory.path());
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes.assert_identical("app");
+    let mut client = connect(&nodes.addresses());
+    let follower = (nodes.at(client.address()) + 1) % 3;
+    nodes.kill(follower);
+    for _ in 0..300 {
+        let insert = "INSERT INTO t (data) VALUES (zeroblob(400000))";
+        client.execute(insert, &[]).unwrap();
+    }
+    nodes.restart(follower);
+    let peaks = Peaks::default();
+    peaks.watch(&nodes);
+    std::thread::scope(|scope| {
+        let _stops = Stops(&peaks);
+        scope.spawn(|| peaks.sample());
+        nodes.assert_identical("app");
+    });
+    assert!(peaks.take("catching up") < 48);
+}
+
 fn small_node(directory: &Path) -> Nodes {
     let nodes = Nodes::start(PROGRAM, directory, &["--memory", "48MiB"]);
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)";

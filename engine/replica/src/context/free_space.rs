@@ -100,11 +100,16 @@ impl Context {
     }
 
     /// The commit index up to which the next start may replay the log. A replay cannot wait for
-    /// space, so it must not reach an entry that may have to.
+    /// space or for a checkpoint, so it must not reach an entry that may have to.
     pub(crate) fn replayable_commit(&self) -> LogIndex {
-        match (self.space_for_databases == 0 || !self.disk_space.is_free()) && !self.serving {
-            true => self.applied,
-            false => self.raft.commit(),
+        if self.serving {
+            self.raft.commit()
+        } else if self.space_for_databases == 0 || !self.disk_space.is_free() {
+            self.applied
+        } else if self.config.shared_wal_bytes.is_some() {
+            self.raft.commit().min(self.applied.next())
+        } else {
+            self.raft.commit()
         }
     }
 

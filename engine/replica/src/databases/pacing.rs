@@ -3,8 +3,10 @@
 //! A checkpoint shares the disk with the log, so it is spread out: it is due to end when its WAL
 //! has grown by a certain fraction. If the disk cannot keep up even at full speed, the writers are
 //! slowed down, the more the closer the WAL is to its limit. A follower delays the appends of its
-//! leader instead.
+//! leader instead. At the limit it also stops applying the entries that it has, since their pages
+//! may be hundreds of times larger than their encoding.
 
+use ringlite_raft::Role;
 use ringlite_vfs::WAL_INDEX_BYTES_MIN;
 
 use super::checkpoint::{is_urgent, pending_log_bytes};
@@ -75,8 +77,10 @@ pub(super) struct Pacing {
     waiting_pins: u32,
     /// Whether WALs that share their memory have together reached the limit for one.
     is_shared_memory_full: bool,
-    /// The memory of the WALs and the unapplied entries, while a full disk keeps them there.
+    /// The memory of the WALs, while a full disk keeps them there.
     bytes_held_by_disk: Option<u64>,
+    /// Whether too many entries are unapplied, and the next iteration continues with them.
+    has_apply_backlog: bool,
     /// Whether the indexes of the WALs in use exceed the shared memory. Checkpoints then do not
     /// wait.
     pub(super) is_crowded: bool,
@@ -218,7 +222,7 @@ impl Databases {
     /// or moves, unless it needs disk space or entries for that. Readers are ended instead.
     fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
         let is_used_up = |frames_max| state.total_frames() >= frames_max;
-        let is_full = state.excess_bytes() >= context.config.wal_bytes_hard;
+        let is_full = is_full(context, state);
         if let Some(obstacle) = state.file.held_by {
             let is_pinned = obstacle == Obstacle::Pin && context.disk_space.is_free();
             return is_full && is_pinned && self.pacing.waiting_pins == 0;
@@ -235,11 +239,31 @@ impl Databases {
         }
     }
 
-    /// Whether a follower has to wait for a checkpoint before it accepts more entries. Those that
-    /// it has are still applied, since they take more memory before that.
+    /// Records whether applying has to catch up before this node accepts more entries.
+    pub(crate) fn note_apply_backlog(&mut self, has_backlog: bool) {
+        self.pacing.has_apply_backlog = has_backlog;
+    }
+
+    /// Whether a follower has to wait before it accepts more entries.
     pub(crate) fn are_appends_throttled(&self, context: &Context) -> bool {
-        (self.pacing.throttled_apply).is_some_and(|id| self.is_throttling(context, id))
+        self.pacing.has_apply_backlog
+            || (self.pacing.throttled_apply).is_some_and(|id| self.is_throttling(context, id))
             || self.does_full_disk_hold(context, full_disk_stop_bytes)
+    }
+
+    /// Whether the WALs are at their limit, so that a follower has to wait for a checkpoint before
+    /// it applies more entries. A new leader cannot wait, since it serves only after it has applied
+    /// all of them.
+    pub(crate) fn is_apply_throttled(&self, context: &Context) -> bool {
+        let is_at_limit = |id| {
+            let is_wal_full = (self.catalogue.get(id)).is_some_and(|state| is_full(context, state));
+            (is_wal_full || self.pacing.is_shared_memory_full) && self.is_throttling(context, id)
+        };
+        // Unapplied entries do not count, since applying them may free memory.
+        let is_disk_at_limit = (self.pacing.bytes_held_by_disk)
+            .is_some_and(|wal_bytes| exceeds(context, wal_bytes, full_disk_stop_bytes));
+        (self.pacing.throttled_apply.is_some_and(is_at_limit) || is_disk_at_limit)
+            && context.raft.role() != Role::Leader
     }
 
     /// Whether this node should report its log as exhausted, because it has little memory left for
@@ -248,14 +272,12 @@ impl Databases {
         self.does_full_disk_hold(context, full_disk_report_bytes)
     }
 
-    /// Whether a full disk keeps more in memory than `limit` gives for the WALs' shared memory.
+    /// Whether the WALs and the unapplied entries exceed a limit because of a full disk.
     fn does_full_disk_hold(&self, context: &Context, limit: fn(u64) -> u64) -> bool {
-        let (held, shared) = (
-            self.pacing.bytes_held_by_disk,
-            context.config.shared_wal_bytes,
-        );
-        held.zip(shared)
-            .is_some_and(|(held, shared)| held > limit(shared))
+        (self.pacing.bytes_held_by_disk).is_some_and(|wal_bytes| {
+            let unapplied_bytes = context.log_window.bytes_after(context.applied);
+            exceeds(context, wal_bytes + unapplied_bytes, limit)
+        })
     }
 
     /// Measures what has to stay in memory until there is free space.
@@ -269,12 +291,15 @@ impl Databases {
                 || states().any(|state| state.file.held_by == Some(Obstacle::FullDisk)));
         self.pacing.bytes_held_by_disk = is_blocked.then(|| {
             let dirty = states().filter(|state| !state.file.is_clean());
-            let wal_bytes: u64 = dirty
-                .map(|state| state.excess_bytes() + WAL_INDEX_BYTES_MIN)
-                .sum();
-            wal_bytes + context.log_window.bytes_after(context.applied)
+            let sizes = dirty.map(|state| state.excess_bytes() + WAL_INDEX_BYTES_MIN);
+            sizes.sum()
         });
     }
+}
+
+/// Whether the WALs share their memory, and `bytes` is more than `limit` gives for its size.
+fn exceeds(context: &Context, bytes: u64, limit: fn(u64) -> u64) -> bool {
+    (context.config.shared_wal_bytes).is_some_and(|shared| bytes > limit(shared))
 }
 
 fn full_disk_report_bytes(shared_bytes: u64) -> u64 {
@@ -289,6 +314,11 @@ fn full_disk_stop_bytes(shared_bytes: u64) -> u64 {
 /// Whether checkpoints have not kept up with the writers.
 fn is_behind(context: &Context, state: &DatabaseState) -> bool {
     state.excess_bytes() >= context.config.wal_bytes_hard / 2
+}
+
+/// Whether the WAL of a database has reached its limit.
+fn is_full(context: &Context, state: &DatabaseState) -> bool {
+    state.excess_bytes() >= context.config.wal_bytes_hard
 }
 
 /// Whether writers have to wait for a checkpoint, because more pending pages might not fit the

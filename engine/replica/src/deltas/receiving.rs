@@ -97,7 +97,7 @@ impl Deltas {
         receiving.waiting.retain(|(from, _)| *from != peer);
     }
 
-    /// Passes the waiting appends to Raft, until one needs bases or a checkpoint throttles them.
+    /// Passes the waiting appends to Raft, until one needs bases or they are throttled.
     fn expand_waiting(&mut self, context: &mut Context, databases: &Databases) {
         while self.receiving.reading.is_none()
             && self.receiving.iteration_bytes < ITERATION_BYTES_MAX

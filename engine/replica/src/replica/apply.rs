@@ -9,12 +9,10 @@ use crate::payload::{self, DatabaseAct, RestoreId, Section};
 use crate::speculation::LargeStep;
 use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
-/// With too large a backlog a slice is this many times larger, to outpace the log.
-const BACKLOG_SLICE_FACTOR: usize = 4;
-
 impl Replica {
     /// Advances to the commit index `up_to`.
     pub(super) fn commit(&mut self, up_to: LogIndex) {
+        self.databases.note_apply_backlog(false);
         if self.context.serving {
             self.commit_own(up_to);
         } else {
@@ -56,19 +54,23 @@ impl Replica {
         self.clients.release_committed(&mut self.context, up_to);
     }
 
-    /// Applies entries up to `up_to`, and defers those beyond one slice to the next iteration. A
-    /// backlog may have built up, and must not delay the acknowledgements to the leader.
+    /// Applies entries up to `up_to`, and defers those beyond one slice to the next iteration. They
+    /// delay the acknowledgements to the leader only if they take too much memory.
     fn apply_slice(&mut self, up_to: LogIndex) {
         let backlog_bytes = self.context.log_window.bytes_after(self.context.applied);
         let has_backlog = backlog_bytes > self.context.config.unapplied_bytes_max as u64;
-        let mut bytes_left = match (has_backlog, self.databases.are_writers_busy()) {
-            (true, _) => BACKLOG_SLICE_FACTOR * self.context.config.part_bytes,
-            (false, true) => return,
-            (false, false) => self.context.config.part_bytes,
+        if self.databases.are_writers_busy() && !has_backlog {
+            return;
+        }
+        self.databases.watch_full_disk(&self.context);
+        let mut bytes_left = match self.databases.is_apply_throttled(&self.context) {
+            true => 0,
+            false => self.context.config.part_bytes,
         };
         while self.context.applied < up_to && !self.context.waits_for_space() {
             if bytes_left == 0 {
                 self.applies_later = true;
+                self.databases.note_apply_backlog(has_backlog);
                 return;
             }
             let Some(bytes) = self.apply_next() else {

@@ -1,6 +1,7 @@
 //! Page deltas between a leader and a follower, both with real SQL.
 
 use ringlite_raft::{Entry, FormatLevel, Message, NodeId};
+use ringlite_replica::Config;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::{Attempt, Request, Source, Work};
 use ringlite_replica::writes::WriteIds;
@@ -18,17 +19,17 @@ struct Pair {
 impl Pair {
     /// The follower has the table `t` with some pages, and has not seen a delta yet.
     fn new(follower_level: FormatLevel) -> Self {
-        Self::with_wal_bytes(follower_level, ringlite_replica::WAL_BYTES_DEFAULT)
+        Self::with_follower(follower_level, |_| {})
     }
 
-    fn with_wal_bytes(follower_level: FormatLevel, follower_wal_bytes: u64) -> Self {
+    fn with_follower(follower_level: FormatLevel, change: impl FnOnce(&mut Config)) -> Self {
         let (leader, session) = TestNode::leading(|config| {
             config.batches_in_flight_max = 8;
             config.part_bytes = 20_000;
         });
         let follower = TestNode::new(|config| {
             config.raft.id = NodeId(3);
-            config.set_wal_bytes(follower_wal_bytes);
+            change(config);
         });
         let mut pair = Self {
             leader,
@@ -314,12 +315,29 @@ fn a_write_record_adds_a_few_bytes_to_a_delta() {
     assert_eq!((first - untagged, later - untagged), (13, 5));
 }
 
+/// The follower's WAL has a limit of 200 KB, and its next checkpoint does not end by itself.
+fn pair_with_slow_checkpoints(change: impl FnOnce(&mut Config)) -> Pair {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        config.set_wal_bytes(50_000);
+        config.part_bytes = 20_000;
+        change(config);
+    });
+    pair.follower.syncs_slowly = true;
+    pair.follower.handle_inputs([Input::Tick]);
+    pair
+}
+
+fn finish_checkpoint(pair: &mut Pair) {
+    pair.follower.syncs_slowly = false;
+    let synced = pair.follower.synced.take().expect("a file is being synced");
+    pair.follower.handle_inputs([synced]);
+    pair.exchange();
+}
+
 /// Entries that it accepted would only wait in its memory.
 #[test]
 fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
-    let mut pair = Pair::with_wal_bytes(FormatLevel::NEWEST, 50_000);
-    pair.follower.syncs_slowly = true;
-    pair.follower.handle_inputs([Input::Tick]);
+    let mut pair = pair_with_slow_checkpoints(|_| {});
     for _ in 0..10 {
         pair.write("INSERT INTO t (data) VALUES (randomblob(50000))");
         pair.commit();
@@ -327,9 +345,73 @@ fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
     }
     let last = pair.leader.last();
     assert!(pair.follower.last().0 + 5 < last.0);
-    pair.follower.syncs_slowly = false;
-    let synced = pair.follower.synced.take().expect("a file is being synced");
-    pair.follower.handle_inputs([synced]);
-    pair.exchange();
+    finish_checkpoint(&mut pair);
     assert_eq!(pair.follower.last(), last);
+}
+
+/// The follower gets 40 committed entries at once. Each is small, but fills a quarter of its WAL.
+fn pair_after_a_burst(change: impl FnOnce(&mut Config)) -> Pair {
+    let mut pair = pair_with_slow_checkpoints(change);
+    pair.leader
+        .handle_inputs([Input::FastLinks([NodeId(3)].into())]);
+    for _ in 0..40 {
+        pair.write("INSERT INTO t (data) VALUES (zeroblob(50000))");
+        pair.commit();
+    }
+    pair.leader.wait(2);
+    let burst = pair.leader.take_sent_to(3).into_iter();
+    pair.follower.handle_inputs(burst.map(|it| receive(1, it)));
+    pair.follower.persist();
+    pair.follower.handle_inputs([Input::Tick]);
+    assert_eq!(pair.follower.last(), pair.leader.last());
+    pair
+}
+
+fn unapplied_entries(node: &TestNode) -> u64 {
+    node.last().0 - node.replica().status().applied.0
+}
+
+#[test]
+fn a_follower_stops_applying_at_the_limit_of_its_wal() {
+    let mut pair = pair_after_a_burst(|_| {});
+    assert!(unapplied_entries(&pair.follower) > 30);
+    finish_checkpoint(&mut pair);
+    assert_eq!(unapplied_entries(&pair.follower), 0);
+}
+
+#[test]
+fn a_new_leader_applies_its_log_without_waiting_for_a_checkpoint() {
+    let mut pair = pair_after_a_burst(|_| {});
+    pair.follower.be_elected();
+    // Only the first entry of its term is left.
+    assert_eq!(unapplied_entries(&pair.follower), 1);
+}
+
+/// A restart would apply them without any checkpoint.
+#[test]
+fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
+    let pair = pair_after_a_burst(|config| config.shared_wal_bytes = Some(50_000));
+    let recorded = pair.follower.appends.last().unwrap().commit;
+    assert!(recorded <= pair.follower.replica().status().applied.next());
+}
+
+#[test]
+fn a_follower_delays_appends_while_too_many_entries_are_unapplied() {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        (config.unapplied_bytes_max, config.part_bytes) = (1, 1);
+    });
+    pair.leader
+        .handle_inputs([Input::FastLinks([NodeId(3)].into())]);
+    let mut deliver = |updates| {
+        pair.update(updates);
+        pair.commit();
+        pair.leader.wait(2);
+        let sent = pair.leader.take_sent_to(3).into_iter();
+        pair.follower.iterate_once(sent.map(|it| receive(1, it)));
+        pair.follower.last()
+    };
+    let accepted = deliver(10);
+    assert_eq!(deliver(1), accepted);
+    pair.follower.handle_inputs([]);
+    assert_eq!(pair.follower.last(), pair.leader.last());
 }

@@ -57,8 +57,9 @@ pub struct Config {
     /// Writes wait while this many bytes of pages are committed locally but not by Raft. One
     /// database may use a quarter of it.
     pub uncommitted_bytes_max: usize,
-    /// A follower with this many bytes of unapplied entries, which stay in memory, delays its
-    /// leader's appends, and blocks the event loop on its background writers.
+    /// A follower with this many bytes of unapplied entries, which stay in memory, blocks the event
+    /// loop on its background writers. It also delays its leader's appends, unless it cannot apply
+    /// the entries for lack of disk space.
     pub unapplied_bytes_max: usize,
     /// The memory for the deltas of entries that some member lacks. The default is enough for the
     /// default log window if deltas are a sixteenth of their entries.

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, RwLock, mpsc};
 use std::time::Duration;
 
-use ringlite::{Client, ClientOptions, Value};
+use ringlite::{Client, ClientOptions, ReadLevel, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, anonymous_bytes, anonymous_bytes_if_running};
+use rustix::process::Signal;
 use serde_json::json;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -163,31 +164,56 @@ fn two_gigabytes_stay_within_the_setting() {
     assert!(peak_of_large_work("64MiB", 2_000_000_000, 500) < 64);
 }
 
-/// The log has these 120 MB in about 1 MB, which the leader sends at once.
-#[test]
-fn a_follower_that_catches_up_with_sparse_pages_stays_within_the_setting() {
+/// The highest peak in MiB while a follower catches up with 120 MB of empty pages. The log has them
+/// in about 1 MB, which the leader sends at once.
+fn peak_of_catching_up(arguments: &[&str], has_reader: bool) -> u64 {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = small_node(directory.path());
+    let arguments = [&["--memory", "48MiB"], arguments].concat();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &arguments);
+    let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)";
+    connect(&nodes.addresses()).execute(create, &[]).unwrap();
     nodes.join();
     nodes.join();
     nodes.wait_for_roles([3, 0, 0]);
     nodes.assert_identical("app");
     let mut client = connect(&nodes.addresses());
     let follower = (nodes.at(client.address()) + 1) % 3;
-    nodes.kill(follower);
-    for _ in 0..300 {
-        let insert = "INSERT INTO t (data) VALUES (zeroblob(400000))";
-        client.execute(insert, &[]).unwrap();
-    }
-    nodes.restart(follower);
+    let mut reader = Client::connect_to(&nodes.addresses()[follower]).unwrap();
     let peaks = Peaks::default();
     peaks.watch(&nodes);
     std::thread::scope(|scope| {
         let _stops = Stops(&peaks);
         scope.spawn(|| peaks.sample());
+        if has_reader {
+            let endless = "WITH RECURSIVE n(i) AS (SELECT count(*) FROM t UNION ALL SELECT i FROM n) \
+                 SELECT count(*) FROM n";
+            std::thread::spawn(move || reader.query_at(ReadLevel::LOCAL, "app", endless));
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        nodes.signal(follower, Signal::STOP);
+        for _ in 0..300 {
+            let insert = "INSERT INTO t (data) VALUES (zeroblob(400000))";
+            client.execute(insert, &[]).unwrap();
+        }
+        nodes.signal(follower, Signal::CONT);
         nodes.assert_identical("app");
     });
-    assert!(peaks.take("catching up") < 48);
+    peaks.take("catching up")
+}
+
+#[test]
+fn a_follower_that_catches_up_stays_within_the_setting() {
+    assert!(peak_of_catching_up(&[], false) < 48);
+}
+
+#[test]
+fn a_follower_that_catches_up_from_deltas_stays_within_the_setting() {
+    assert!(peak_of_catching_up(&["--metered-links"], false) < 48);
+}
+
+#[test]
+fn a_follower_that_catches_up_during_a_long_read_stays_within_the_setting() {
+    assert!(peak_of_catching_up(&[], true) < 48);
 }
 
 fn small_node(directory: &Path) -> Nodes {

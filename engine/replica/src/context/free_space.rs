@@ -100,7 +100,8 @@ impl Context {
     }
 
     /// The commit index up to which the next start may replay the log. A replay cannot wait for
-    /// space or for a checkpoint, so it must not reach an entry that may have to.
+    /// space, so it must not reach an entry that may have to. Nor can it wait for a checkpoint,
+    /// so with a memory setting it must not reach a backlog.
     pub(crate) fn replayable_commit(&self) -> LogIndex {
         if self.serving {
             self.raft.commit()

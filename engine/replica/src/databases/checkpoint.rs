@@ -186,6 +186,12 @@ impl Databases {
         context.applied.min(context.raft.durable()).min(whole)
     }
 
+    /// Whether a database is due for a checkpoint.
+    pub(super) fn is_due(&self, context: &Context, state: &DatabaseState) -> bool {
+        let bound = self.checkpoint_bound(context);
+        is_due(context, state, bound, self.pacing.is_crowded)
+    }
+
     /// The databases that are due for a checkpoint.
     fn due(&self, context: &Context) -> impl Iterator<Item = (DatabaseId, &DatabaseState)> {
         let (bound, is_crowded) = (self.checkpoint_bound(context), self.pacing.is_crowded);

@@ -234,7 +234,7 @@ impl Databases {
 
     /// Checks the limit of a database after an entry was applied to it.
     pub(super) fn throttle_appends(&mut self, context: &Context, id: DatabaseId) {
-        if self.is_throttling(context, id) {
+        if self.is_throttling(context, id) || self.stops_applying(context, id) {
             self.pacing.throttled_apply = Some(id);
         }
     }
@@ -251,19 +251,37 @@ impl Databases {
             || self.does_full_disk_hold(context, full_disk_stop_bytes)
     }
 
-    /// Whether the WALs are at their limit, so that a follower has to wait for a checkpoint before
-    /// it applies more entries. A new leader cannot wait, since it serves only after it has applied
-    /// all of them.
+    /// Whether the WALs are at their limit, so that the entries of other leaders have to wait for a
+    /// checkpoint before they are applied.
     pub(crate) fn is_apply_throttled(&self, context: &Context) -> bool {
-        let is_at_limit = |id| {
-            let is_wal_full = (self.catalogue.get(id)).is_some_and(|state| is_full(context, state));
-            (is_wal_full || self.pacing.is_shared_memory_full) && self.is_throttling(context, id)
+        // Unapplied entries do not count, since applying them may free memory. A new leader cannot
+        // wait for space, since it accepts no drop until it has applied them.
+        let is_disk_at_limit = context.raft.role() != Role::Leader
+            && (self.pacing.bytes_held_by_disk)
+                .is_some_and(|wal_bytes| exceeds(context, wal_bytes, full_disk_stop_bytes));
+        is_disk_at_limit
+            || (self.pacing.throttled_apply).is_some_and(|id| self.stops_applying(context, id))
+    }
+
+    /// Whether a database is at its limit, and a checkpoint is in progress or is about to start.
+    fn stops_applying(&self, context: &Context, id: DatabaseId) -> bool {
+        let Some(state) = self.catalogue.get(id).filter(|_| !self.pacing.is_stalled()) else {
+            return false;
         };
-        // Unapplied entries do not count, since applying them may free memory.
-        let is_disk_at_limit = (self.pacing.bytes_held_by_disk)
-            .is_some_and(|wal_bytes| exceeds(context, wal_bytes, full_disk_stop_bytes));
-        (self.pacing.throttled_apply.is_some_and(is_at_limit) || is_disk_at_limit)
-            && context.raft.role() != Role::Leader
+        // A checkpoint waits for the log, which on a full disk may in turn wait for a drop.
+        let waits_for_log = || {
+            context.raft.durable() < context.applied
+                && (context.disk_space.is_free()
+                    || exceeds(context, state.excess_bytes(), full_disk_stop_bytes))
+        };
+        let is_checkpoint_near = || match state.file.held_by {
+            None => self.is_due(context, state) || waits_for_log(),
+            // They are ended after a grace period.
+            Some(Obstacle::Readers) => is_full(context, state),
+            Some(_) => false,
+        };
+        (is_full(context, state) || self.pacing.is_shared_memory_full)
+            && (self.is_throttled(context, id, state) || is_checkpoint_near())
     }
 
     /// Whether this node should report its log as exhausted, because it has little memory left for

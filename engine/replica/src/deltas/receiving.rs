@@ -76,6 +76,11 @@ impl Deltas {
         self.receiving.unapplied.take_sections(entry)
     }
 
+    /// The size of the decoded pages of entries that were not applied at the last tick.
+    pub(crate) fn unapplied_page_bytes(&self) -> usize {
+        self.receiving.unapplied.bytes()
+    }
+
     /// Whether appends wait only for the next iteration.
     pub(crate) fn has_deltas_to_expand(&self) -> bool {
         self.receiving.is_waiting() && self.receiving.reading.is_none()
@@ -150,7 +155,7 @@ impl Deltas {
             return self.give_up_expansion(context, PAUSE_ENTRIES_MAX);
         };
         let unapplied = &mut receiving.unapplied;
-        unapplied.advance(&context.raft, visible, entry.index.prev());
+        unapplied.advance(context, visible, entry.index.prev());
         let catalogue = &databases.catalogue;
         let pages = delta.bases().map(|(database, number)| {
             let (image, unapplied) = match unapplied.change(database, number).cloned() {
@@ -218,7 +223,9 @@ impl Deltas {
         self.store
             .push(bases.entry, kept, context.config.delta_bytes_max);
         let receiving = &mut self.receiving;
-        receiving.unapplied.add(bases.entry, sections);
+        receiving
+            .unapplied
+            .add(&context.config, bases.entry, sections);
         if let Some((_, append)) = receiving.waiting.front_mut()
             && let Some((entry, is_delta)) = append.entries.front_mut()
         {

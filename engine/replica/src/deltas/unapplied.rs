@@ -3,14 +3,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringlite_raft::{EntryId, EntryKind, LogIndex, Raft};
+use ringlite_raft::{EntryId, EntryKind, LogIndex};
 use ringlite_vfs::{PageNumber, PageSize};
 
-use crate::DatabaseId;
+use crate::context::Context;
 use crate::payload::{self, PageChange, Section};
+use crate::{Config, DatabaseId};
 
 /// Beyond this many bytes the older images are dropped, and their deltas fail.
 const BYTES_MAX: usize = 32 << 20;
+/// The same on a node with little memory for unapplied entries.
+const SMALL_BYTES_MAX: usize = 8 << 20;
 /// Of a longer backlog, only the newest entries are decoded. This bounds the time of one step.
 const DECODED_BYTES_MAX: usize = 8 << 20;
 /// How many entries keep their sections. Unless a follower lags, at most two are unapplied.
@@ -28,13 +31,18 @@ pub(super) struct Unapplied {
 }
 
 impl Unapplied {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn change(&self, database: DatabaseId, number: PageNumber) -> Option<&PageChange> {
         self.pages.get(&(database, number)).map(|(_, page)| page)
     }
 
     /// Brings the images to the state after the entry `up_to`, given that the databases hold
     /// everything up to `visible`. Entries that arrived without a delta are decoded only now.
-    pub(super) fn advance(&mut self, raft: &Raft, visible: LogIndex, up_to: LogIndex) {
+    pub(super) fn advance(&mut self, context: &Context, visible: LogIndex, up_to: LogIndex) {
+        let raft = &context.raft;
         let is_valid = |last: &EntryId| {
             (visible..=up_to).contains(&last.index) && raft.entry_id(last.index) == Some(*last)
         };
@@ -58,13 +66,13 @@ impl Unapplied {
                 EntryKind::Data | EntryKind::DataPart => payload::decode(&entry.payload),
                 EntryKind::Noop | EntryKind::Configuration => Ok(Vec::new()),
             };
-            self.add(entry.id(), sections.unwrap_or_default());
+            self.add(&context.config, entry.id(), sections.unwrap_or_default());
         }
     }
 
     /// Adds the entry that follows the last one.
-    pub(super) fn add(&mut self, entry: EntryId, sections: Vec<Section>) {
-        if self.bytes > BYTES_MAX {
+    pub(super) fn add(&mut self, config: &Config, entry: EntryId, sections: Vec<Section>) {
+        if self.bytes > config.unapplied_bytes_max.clamp(SMALL_BYTES_MAX, BYTES_MAX) {
             *self = Self::default();
         }
         self.last = Some(entry);

@@ -58,7 +58,8 @@ impl Replica {
     /// delay the acknowledgements to the leader only if they take too much memory.
     fn apply_slice(&mut self, up_to: LogIndex) {
         let backlog_bytes = self.context.log_window.bytes_after(self.context.applied);
-        let has_backlog = backlog_bytes > self.context.config.unapplied_bytes_max as u64;
+        let bytes_max = self.context.config.unapplied_bytes_max;
+        let has_backlog = backlog_bytes > bytes_max as u64;
         if self.databases.are_writers_busy() && !has_backlog {
             return;
         }
@@ -70,6 +71,7 @@ impl Replica {
         while self.context.applied < up_to && !self.context.waits_for_space() {
             if bytes_left == 0 {
                 self.applies_later = true;
+                let has_backlog = has_backlog || self.deltas.unapplied_page_bytes() > bytes_max;
                 self.databases.note_apply_backlog(has_backlog);
                 return;
             }

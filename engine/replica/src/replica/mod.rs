@@ -295,7 +295,8 @@ impl Replica {
     /// it overlaps with writing this iteration's entries, for which the leader waits.
     pub(crate) fn has_work(&self) -> bool {
         let may_append = || !self.databases.are_appends_throttled(&self.context);
-        let may_apply = || !self.databases.is_apply_throttled(&self.context);
+        let may_apply =
+            || self.context.serving || !self.databases.is_apply_throttled(&self.context);
         self.applies_later && may_apply()
             || self.can_resume()
             || self.is_batch_growing()

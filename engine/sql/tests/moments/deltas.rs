@@ -315,29 +315,64 @@ fn a_write_record_adds_a_few_bytes_to_a_delta() {
     assert_eq!((first - untagged, later - untagged), (13, 5));
 }
 
-/// The follower's WAL has a limit of 200 KB, and its next checkpoint does not end by itself.
-fn pair_with_slow_checkpoints(change: impl FnOnce(&mut Config)) -> Pair {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
-        config.set_wal_bytes(50_000);
-        config.part_bytes = 20_000;
-        change(config);
-    });
-    pair.follower.syncs_slowly = true;
-    pair.follower.handle_inputs([Input::Tick]);
-    pair
+/// The follower's WAL has a limit of 200 KB.
+fn limit_wal(config: &mut Config) {
+    config.set_wal_bytes(50_000);
+    config.part_bytes = 20_000;
 }
 
-fn finish_checkpoint(pair: &mut Pair) {
-    pair.follower.syncs_slowly = false;
-    let synced = pair.follower.synced.take().expect("a file is being synced");
-    pair.follower.handle_inputs([synced]);
-    pair.exchange();
+impl Pair {
+    /// The follower begins a checkpoint that does not end by itself.
+    fn begin_slow_checkpoint(&mut self) {
+        self.follower.syncs_slowly = true;
+        self.follower.handle_inputs([Input::Tick]);
+    }
+
+    fn finish_checkpoint(&mut self) {
+        self.follower.syncs_slowly = false;
+        let synced = self.follower.synced.take().expect("a file is being synced");
+        self.follower.handle_inputs([synced]);
+        self.exchange();
+    }
+
+    /// The follower accepts 2 MB of committed pages at once, which are small in the log.
+    fn deliver_burst(&mut self) {
+        let fast_links = Input::FastLinks([NodeId(3)].into());
+        self.leader.handle_inputs([fast_links]);
+        for _ in 0..40 {
+            self.write("INSERT INTO t (data) VALUES (zeroblob(50000))");
+            self.commit();
+        }
+        self.leader.wait(2);
+        let burst = self.leader.take_sent_to(3).into_iter();
+        self.follower.handle_inputs(burst.map(|it| receive(1, it)));
+        assert_eq!(self.follower.last(), self.leader.last());
+    }
+
+    fn unapplied_entries(&self) -> u64 {
+        self.follower.last().0 - self.follower.replica().status().applied.0
+    }
+
+    /// The follower has applied little of a burst, which has more than 250 entries.
+    fn assert_applying_waits(&self) {
+        assert!(self.unapplied_entries() > 200);
+    }
+
+    fn assert_applying_catches_up(&mut self) {
+        for _ in 0..20 {
+            self.leader.wait(1);
+            self.exchange();
+            self.follower.handle_inputs([Input::Tick]);
+        }
+        assert_eq!(self.unapplied_entries(), 0);
+    }
 }
 
 /// Entries that it accepted would only wait in its memory.
 #[test]
 fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
-    let mut pair = pair_with_slow_checkpoints(|_| {});
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    pair.begin_slow_checkpoint();
     for _ in 0..10 {
         pair.write("INSERT INTO t (data) VALUES (randomblob(50000))");
         pair.commit();
@@ -345,52 +380,63 @@ fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
     }
     let last = pair.leader.last();
     assert!(pair.follower.last().0 + 5 < last.0);
-    finish_checkpoint(&mut pair);
+    pair.finish_checkpoint();
     assert_eq!(pair.follower.last(), last);
-}
-
-/// The follower gets 40 committed entries at once. Each is small, but fills a quarter of its WAL.
-fn pair_after_a_burst(change: impl FnOnce(&mut Config)) -> Pair {
-    let mut pair = pair_with_slow_checkpoints(change);
-    pair.leader
-        .handle_inputs([Input::FastLinks([NodeId(3)].into())]);
-    for _ in 0..40 {
-        pair.write("INSERT INTO t (data) VALUES (zeroblob(50000))");
-        pair.commit();
-    }
-    pair.leader.wait(2);
-    let burst = pair.leader.take_sent_to(3).into_iter();
-    pair.follower.handle_inputs(burst.map(|it| receive(1, it)));
-    pair.follower.persist();
-    pair.follower.handle_inputs([Input::Tick]);
-    assert_eq!(pair.follower.last(), pair.leader.last());
-    pair
-}
-
-fn unapplied_entries(node: &TestNode) -> u64 {
-    node.last().0 - node.replica().status().applied.0
 }
 
 #[test]
 fn a_follower_stops_applying_at_the_limit_of_its_wal() {
-    let mut pair = pair_after_a_burst(|_| {});
-    assert!(unapplied_entries(&pair.follower) > 30);
-    finish_checkpoint(&mut pair);
-    assert_eq!(unapplied_entries(&pair.follower), 0);
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    pair.begin_slow_checkpoint();
+    pair.deliver_burst();
+    pair.follower.persist();
+    pair.follower.handle_inputs([Input::Tick]);
+    pair.assert_applying_waits();
+    pair.finish_checkpoint();
+    pair.assert_applying_catches_up();
+}
+
+/// A checkpoint starts at a tick, once the entries are durable.
+#[test]
+fn a_follower_stops_applying_before_its_checkpoint_can_start() {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    pair.follower.handle_inputs([Input::Tick]);
+    pair.deliver_burst();
+    pair.follower.handle_inputs([Input::Tick]);
+    pair.assert_applying_waits();
+    pair.follower.persist();
+    pair.assert_applying_waits();
+    pair.assert_applying_catches_up();
 }
 
 #[test]
-fn a_new_leader_applies_its_log_without_waiting_for_a_checkpoint() {
-    let mut pair = pair_after_a_burst(|_| {});
+fn a_new_leader_waits_for_its_checkpoint_before_it_serves() {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    pair.begin_slow_checkpoint();
+    pair.deliver_burst();
+    pair.follower.persist();
     pair.follower.be_elected();
-    // Only the first entry of its term is left.
-    assert_eq!(unapplied_entries(&pair.follower), 1);
+    pair.follower.commit_all();
+    pair.assert_applying_waits();
+    pair.follower.syncs_slowly = false;
+    let synced = pair.follower.synced.take();
+    pair.follower.handle_inputs(synced);
+    pair.follower.wait(20);
+    assert_eq!(pair.unapplied_entries(), 0);
+    let session = pair.follower.open(1);
+    let insert = pair.follower.execute(session, super::INSERT);
+    pair.follower.commit_all();
+    assert!(pair.follower.reply(insert).is_ok());
 }
 
-/// A restart would apply them without any checkpoint.
+/// A restart would apply it without any checkpoint.
 #[test]
 fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
-    let pair = pair_after_a_burst(|config| config.shared_wal_bytes = Some(50_000));
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        limit_wal(config);
+        config.shared_wal_bytes = Some(config.wal_bytes_max);
+    });
+    pair.deliver_burst();
     let recorded = pair.follower.appends.last().unwrap().commit;
     assert!(recorded <= pair.follower.replica().status().applied.next());
 }

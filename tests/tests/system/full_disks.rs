@@ -245,6 +245,24 @@ fn a_member_with_a_full_disk_falls_behind_instead_of_exceeding_its_memory() {
     site.nodes.assert_identical(DATABASE);
 }
 
+/// Its checkpoint is retried only after a pause, during which it must not apply its backlog.
+#[test]
+fn a_member_stays_within_its_memory_when_its_disk_has_space_again() {
+    let site = Site::start_with(3, &["--memory", "48MiB"]);
+    site.disks.iter().for_each(|it| it.resize(4 * DISK_BYTES));
+    let (follower, filler) = follower_with_full_disk(&site);
+    for _ in 0..250 {
+        site.write("INSERT INTO t (a) VALUES (zeroblob(400000))");
+    }
+    wait_for_impairment(&site);
+    let process = site.nodes.process_of(follower);
+    let before = ringlite_tests::process::peak_bytes(process);
+    drop(filler);
+    site.nodes.assert_identical(DATABASE);
+    let growth = ringlite_tests::process::peak_bytes(process) - before;
+    assert!(growth < 24 << 20, "{growth}");
+}
+
 #[test]
 fn many_databases_with_pending_growth_stay_writable_and_one_can_be_dropped() {
     let mut site = Site::start(1);

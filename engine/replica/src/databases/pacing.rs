@@ -13,7 +13,7 @@ use super::checkpoint::{is_urgent, pending_log_bytes};
 use super::{DatabaseState, Databases};
 use crate::context::Context;
 use crate::disk_space::RESERVED_TRANSACTION_BYTES;
-use crate::{DatabaseId, Obstacle};
+use crate::{DatabaseId, DiskSpace, Obstacle};
 
 /// When a full disk keeps this many times the WALs' shared memory in use, a node reports that.
 const FULL_DISK_REPORT_FACTOR: u64 = 3;
@@ -22,6 +22,8 @@ const FULL_DISK_MARGIN_FACTOR: u64 = 5;
 /// The margin exceeds the largest transaction that a leader admits for a full disk, so that a later
 /// drop is not held up.
 const FULL_DISK_MARGIN_BYTES_MIN: u64 = RESERVED_TRANSACTION_BYTES + (1 << 20);
+/// A leader has acted on the report of a full disk after this many ticks.
+const FULL_DISK_REPORT_TICKS: u64 = 3;
 
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
@@ -79,6 +81,8 @@ pub(super) struct Pacing {
     is_shared_memory_full: bool,
     /// The memory of the WALs, while a full disk keeps them there.
     bytes_held_by_disk: Option<u64>,
+    /// The tick since which this node's replies to heartbeats say that it is exhausted.
+    exhaustion_reported_at: Option<u64>,
     /// Whether too many entries are unapplied, and the next iteration continues with them.
     has_apply_backlog: bool,
     /// Whether the indexes of the WALs in use exceed the shared memory. Checkpoints then do not
@@ -224,8 +228,12 @@ impl Databases {
         let is_used_up = |frames_max| state.total_frames() >= frames_max;
         let is_full = is_full(context, state);
         if let Some(obstacle) = state.file.held_by {
-            let is_pinned = obstacle == Obstacle::Pin && context.disk_space.is_free();
-            return is_full && is_pinned && self.pacing.waiting_pins == 0;
+            let ends_soon = match obstacle {
+                Obstacle::Pin => self.pacing.waiting_pins == 0,
+                Obstacle::FullDisk => self.checkpoints.delays(id),
+                Obstacle::Readers | Obstacle::LostFile => false,
+            };
+            return is_full && context.disk_space.is_free() && ends_soon;
         }
         let is_over_limit =
             is_behind(context, state) && (is_full || state.file.frames_max.is_some_and(is_used_up));
@@ -248,7 +256,23 @@ impl Databases {
     pub(crate) fn are_appends_throttled(&self, context: &Context) -> bool {
         self.pacing.has_apply_backlog
             || (self.pacing.throttled_apply).is_some_and(|id| self.is_throttling(context, id))
+            || self.is_exhaustion_unreported(context)
             || self.does_full_disk_hold(context, full_disk_stop_bytes)
+    }
+
+    /// Whether the leader may not know yet that this node is exhausted. If the node acknowledged
+    /// entries until then, a fast writer could use up the margin that is meant for a drop.
+    fn is_exhaustion_unreported(&self, context: &Context) -> bool {
+        let is_recent = |tick| context.now < tick + FULL_DISK_REPORT_TICKS;
+        self.is_memory_exhausted(context)
+            && self.pacing.exhaustion_reported_at.is_none_or(is_recent)
+    }
+
+    /// Records a heartbeat. The reply to it has the state of the disk.
+    pub(crate) fn note_heartbeat(&mut self, context: &Context) {
+        let since = self.pacing.exhaustion_reported_at.unwrap_or(context.now);
+        let is_exhausted = context.disk_space == DiskSpace::Exhausted;
+        self.pacing.exhaustion_reported_at = is_exhausted.then_some(since);
     }
 
     /// Whether the WALs are at their limit, so that the entries of other leaders have to wait for a
@@ -278,7 +302,9 @@ impl Databases {
             None => self.is_due(context, state) || waits_for_log(),
             // They are ended after a grace period.
             Some(Obstacle::Readers) => is_full(context, state),
-            Some(_) => false,
+            // The disk has space again. But a leader does not rely on that, as it may have a quota.
+            Some(Obstacle::FullDisk) => context.raft.role() != Role::Leader,
+            Some(Obstacle::Pin | Obstacle::LostFile) => false,
         };
         (is_full(context, state) || self.pacing.is_shared_memory_full)
             && (self.is_throttled(context, id, state) || is_checkpoint_near())

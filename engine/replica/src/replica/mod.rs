@@ -447,6 +447,7 @@ impl Replica {
         match &message {
             Message::Heartbeat { matched_by_all, .. } => {
                 self.reported_commit = self.reported_commit.max(*matched_by_all);
+                self.databases.note_heartbeat(&self.context);
             }
             Message::Application { term, body } => {
                 if let Some(hold) = Hold::decode(body) {

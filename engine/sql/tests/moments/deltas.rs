@@ -1,10 +1,10 @@
 //! Page deltas between a leader and a follower, both with real SQL.
 
 use ringlite_raft::{Entry, FormatLevel, Message, NodeId};
-use ringlite_replica::Config;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::{Attempt, Request, Source, Work};
 use ringlite_replica::writes::WriteIds;
+use ringlite_replica::{Config, DiskSpace};
 
 use super::test_node::{BaseFault, TestNode, receive};
 use super::{Input, SessionId};
@@ -439,6 +439,33 @@ fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
     pair.deliver_burst();
     let recorded = pair.follower.appends.last().unwrap().commit;
     assert!(recorded <= pair.follower.replica().status().applied.next());
+}
+
+/// Otherwise the leader would go on accepting writes, and no memory would be left for a drop.
+#[test]
+fn an_exhausted_follower_delays_appends_until_its_leader_knows() {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        limit_wal(config);
+        config.shared_wal_bytes = Some(20_000);
+    });
+    pair.follower.is_disk_full = true;
+    let tick = || [Input::DiskSpace(DiskSpace::Reserve(0)), Input::Tick];
+    pair.follower.handle_inputs(tick());
+    pair.follower.handle_inputs(tick());
+    pair.update(1);
+    let last = pair.leader.last();
+    pair.exchange();
+    for _ in 0..5 {
+        pair.follower.handle_inputs(tick());
+    }
+    assert!(pair.follower.last() < last, "no heartbeat has arrived");
+    pair.leader.wait(2);
+    pair.exchange();
+    assert!(pair.follower.last() < last, "the leader acts at a tick");
+    for _ in 0..3 {
+        pair.follower.handle_inputs(tick());
+    }
+    assert_eq!(pair.follower.last(), last);
 }
 
 #[test]

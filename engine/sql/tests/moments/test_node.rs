@@ -86,6 +86,8 @@ pub(super) struct TestNode {
     /// Syncing a file does not complete immediately, and leaves its result in `synced` instead.
     pub(super) syncs_slowly: bool,
     pub(super) synced: Option<Input>,
+    /// Checkpoints fail for lack of space.
+    pub(super) is_disk_full: bool,
     newest_io: IoId,
     serial: u64,
 }
@@ -145,6 +147,7 @@ impl TestNode {
             is_saving: false,
             syncs_slowly: false,
             synced: None,
+            is_disk_full: false,
             sent: Vec::new(),
             outbox: Vec::new(),
             base_fault: None,
@@ -325,6 +328,14 @@ impl TestNode {
             }
             Effect::Checkpoint { database, ends } => {
                 self.check_announced(database, &ends);
+                if self.is_disk_full {
+                    return Some(Input::Checkpointed {
+                        database,
+                        end: None,
+                        obstacle: ringlite_replica::Obstacle::FullDisk,
+                        has_unverified_pages: false,
+                    });
+                }
                 let begun = self.sql.begin_checkpoint(database, &ends).unwrap();
                 let end = begun.map(|(end, mut checkpoint)| {
                     while checkpoint.write_slice(usize::MAX).unwrap() {}

@@ -185,8 +185,8 @@ fn peak_of_catching_up(arguments: &[&str], has_reader: bool) -> u64 {
         let _stops = Stops(&peaks);
         scope.spawn(|| peaks.sample());
         if has_reader {
-            let endless = "WITH RECURSIVE n(i) AS (SELECT count(*) FROM t UNION ALL SELECT i FROM n) \
-                 SELECT count(*) FROM n";
+            let endless = "WITH RECURSIVE n(i) AS (SELECT count(*) FROM t \
+                 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
             std::thread::spawn(move || reader.query_at(ReadLevel::LOCAL, "app", endless));
             std::thread::sleep(Duration::from_millis(200));
         }

@@ -24,6 +24,9 @@ const FULL_DISK_MARGIN_FACTOR: u64 = 5;
 const FULL_DISK_MARGIN_BYTES_MIN: u64 = RESERVED_TRANSACTION_BYTES + (1 << 20);
 /// A leader has acted on the report of a full disk after this many ticks.
 const FULL_DISK_REPORT_TICKS: u64 = 3;
+/// How long a follower with a full WAL waits for readers. They are told to end after half of this,
+/// but an application's code may keep its snapshot.
+const READERS_WAIT_TICKS_MAX: u64 = 200;
 
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
@@ -175,6 +178,8 @@ impl Databases {
             if state.is_blocked() && start.is_some_and(|start| context.now - start.tick > 1) {
                 state.file.held_by = None;
             }
+            state.file.readers_wait_ticks +=
+                u64::from(state.is_blocked() && is_full(context, state));
             state.file.frames_max = is_behind(context, state).then(|| {
                 let free_bytes =
                     (context.config.wal_bytes_hard).saturating_sub(state.excess_bytes());
@@ -298,16 +303,22 @@ impl Databases {
                 && (context.disk_space.is_free()
                     || exceeds(context, state.excess_bytes(), full_disk_stop_bytes))
         };
-        let is_checkpoint_near = || match state.file.held_by {
-            None => self.is_due(context, state) || waits_for_log(),
-            // They are ended after a grace period.
-            Some(Obstacle::Readers) => is_full(context, state),
-            // The disk has space again. But a leader does not rely on that, as it may have a quota.
-            Some(Obstacle::FullDisk) => context.raft.role() != Role::Leader,
-            Some(Obstacle::Pin | Obstacle::LostFile) => false,
+        let waiting_helps = || match state.file.held_by {
+            None => {
+                self.is_throttled(context, id, state)
+                    || self.is_due(context, state)
+                    || waits_for_log()
+            }
+            // It would not serve for as long as the obstacle lasts.
+            Some(_) if context.raft.role() == Role::Leader => false,
+            Some(Obstacle::Readers) => {
+                is_full(context, state) && state.file.readers_wait_ticks < READERS_WAIT_TICKS_MAX
+            }
+            // Since it is not stalled, the disk has space again.
+            Some(Obstacle::FullDisk) => true,
+            Some(Obstacle::Pin | Obstacle::LostFile) => self.is_throttled(context, id, state),
         };
-        (is_full(context, state) || self.pacing.is_shared_memory_full)
-            && (self.is_throttled(context, id, state) || is_checkpoint_near())
+        (is_full(context, state) || self.pacing.is_shared_memory_full) && waiting_helps()
     }
 
     /// Whether this node should report its log as exhausted, because it has little memory left for

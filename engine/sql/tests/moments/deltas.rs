@@ -1,19 +1,19 @@
 //! Page deltas between a leader and a follower, both with real SQL.
 
 use ringlite_raft::{Entry, FormatLevel, Message, NodeId};
+use ringlite_replica::Config;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::{Attempt, Request, Source, Work};
 use ringlite_replica::writes::WriteIds;
-use ringlite_replica::{Config, DiskSpace};
 
 use super::test_node::{BaseFault, TestNode, receive};
 use super::{Input, SessionId};
 
 /// Node 1 leads and node 3 follows. Node 2 acknowledges when a test wants a commit.
-struct Pair {
-    leader: TestNode,
+pub(super) struct Pair {
+    pub(super) leader: TestNode,
     session: SessionId,
-    follower: TestNode,
+    pub(super) follower: TestNode,
 }
 
 impl Pair {
@@ -22,7 +22,10 @@ impl Pair {
         Self::with_follower(follower_level, |_| {})
     }
 
-    fn with_follower(follower_level: FormatLevel, change: impl FnOnce(&mut Config)) -> Self {
+    pub(super) fn with_follower(
+        follower_level: FormatLevel,
+        change: impl FnOnce(&mut Config),
+    ) -> Self {
         let (leader, session) = TestNode::leading(|config| {
             config.batches_in_flight_max = 8;
             config.part_bytes = 20_000;
@@ -60,25 +63,25 @@ impl Pair {
         pair
     }
 
-    fn write(&mut self, sql: &str) {
+    pub(super) fn write(&mut self, sql: &str) {
         self.leader.execute(self.session, sql);
     }
 
     /// Proposes entries that each change the same page.
-    fn update(&mut self, times: usize) {
+    pub(super) fn update(&mut self, times: usize) {
         for _ in 0..times {
             self.write("UPDATE t SET data = hex(random()) || substr(data, 41) WHERE id = 7");
         }
     }
 
-    fn commit(&mut self) {
+    pub(super) fn commit(&mut self) {
         while self.leader.replica().status().commit < self.leader.last() {
             self.leader.commit_all();
         }
     }
 
     /// Delivers messages until there are none. Returns how many entries came with whole pages.
-    fn exchange(&mut self) -> usize {
+    pub(super) fn exchange(&mut self) -> usize {
         let mut whole = 0;
         loop {
             let sent = self.leader.take_sent_to(3);
@@ -313,178 +316,4 @@ fn a_write_record_adds_a_few_bytes_to_a_delta() {
     // The first record of a writer has its full id.
     let [first, later, untagged] = sent_bytes;
     assert_eq!((first - untagged, later - untagged), (13, 5));
-}
-
-/// The follower's WAL has a limit of 200 KB.
-fn limit_wal(config: &mut Config) {
-    config.set_wal_bytes(50_000);
-    config.part_bytes = 20_000;
-}
-
-impl Pair {
-    /// The follower begins a checkpoint that does not end by itself.
-    fn begin_slow_checkpoint(&mut self) {
-        self.follower.syncs_slowly = true;
-        self.follower.handle_inputs([Input::Tick]);
-    }
-
-    fn finish_checkpoint(&mut self) {
-        self.follower.syncs_slowly = false;
-        let synced = self.follower.synced.take().expect("a file is being synced");
-        self.follower.handle_inputs([synced]);
-        self.exchange();
-    }
-
-    /// The follower accepts 2 MB of committed pages at once, which are small in the log.
-    fn deliver_burst(&mut self) {
-        let fast_links = Input::FastLinks([NodeId(3)].into());
-        self.leader.handle_inputs([fast_links]);
-        for _ in 0..40 {
-            self.write("INSERT INTO t (data) VALUES (zeroblob(50000))");
-            self.commit();
-        }
-        self.leader.wait(2);
-        let burst = self.leader.take_sent_to(3).into_iter();
-        self.follower.handle_inputs(burst.map(|it| receive(1, it)));
-        assert_eq!(self.follower.last(), self.leader.last());
-    }
-
-    fn unapplied_entries(&self) -> u64 {
-        self.follower.last().0 - self.follower.replica().status().applied.0
-    }
-
-    /// The follower has applied little of a burst, which has more than 250 entries.
-    fn assert_applying_waits(&self) {
-        assert!(self.unapplied_entries() > 200);
-    }
-
-    fn assert_applying_catches_up(&mut self) {
-        for _ in 0..20 {
-            self.leader.wait(1);
-            self.exchange();
-            self.follower.handle_inputs([Input::Tick]);
-        }
-        assert_eq!(self.unapplied_entries(), 0);
-    }
-}
-
-/// Entries that it accepted would only wait in its memory.
-#[test]
-fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
-    pair.begin_slow_checkpoint();
-    for _ in 0..10 {
-        pair.write("INSERT INTO t (data) VALUES (randomblob(50000))");
-        pair.commit();
-        pair.exchange();
-    }
-    let last = pair.leader.last();
-    assert!(pair.follower.last().0 + 5 < last.0);
-    pair.finish_checkpoint();
-    assert_eq!(pair.follower.last(), last);
-}
-
-#[test]
-fn a_follower_stops_applying_at_the_limit_of_its_wal() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
-    pair.begin_slow_checkpoint();
-    pair.deliver_burst();
-    pair.follower.persist();
-    pair.follower.handle_inputs([Input::Tick]);
-    pair.assert_applying_waits();
-    pair.finish_checkpoint();
-    pair.assert_applying_catches_up();
-}
-
-/// A checkpoint starts at a tick, once the entries are durable.
-#[test]
-fn a_follower_stops_applying_before_its_checkpoint_can_start() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
-    pair.follower.handle_inputs([Input::Tick]);
-    pair.deliver_burst();
-    pair.follower.handle_inputs([Input::Tick]);
-    pair.assert_applying_waits();
-    pair.follower.persist();
-    pair.assert_applying_waits();
-    pair.assert_applying_catches_up();
-}
-
-#[test]
-fn a_new_leader_waits_for_its_checkpoint_before_it_serves() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
-    pair.begin_slow_checkpoint();
-    pair.deliver_burst();
-    pair.follower.persist();
-    pair.follower.be_elected();
-    pair.follower.commit_all();
-    pair.assert_applying_waits();
-    pair.follower.syncs_slowly = false;
-    let synced = pair.follower.synced.take();
-    pair.follower.handle_inputs(synced);
-    pair.follower.wait(20);
-    assert_eq!(pair.unapplied_entries(), 0);
-    let session = pair.follower.open(1);
-    let insert = pair.follower.execute(session, super::INSERT);
-    pair.follower.commit_all();
-    assert!(pair.follower.reply(insert).is_ok());
-}
-
-/// A restart would apply it without any checkpoint.
-#[test]
-fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
-        limit_wal(config);
-        config.shared_wal_bytes = Some(config.wal_bytes_max);
-    });
-    pair.deliver_burst();
-    let recorded = pair.follower.appends.last().unwrap().commit;
-    assert!(recorded <= pair.follower.replica().status().applied.next());
-}
-
-/// Otherwise the leader would go on accepting writes, and no memory would be left for a drop.
-#[test]
-fn an_exhausted_follower_delays_appends_until_its_leader_knows() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
-        limit_wal(config);
-        config.shared_wal_bytes = Some(20_000);
-    });
-    pair.follower.is_disk_full = true;
-    let tick = || [Input::DiskSpace(DiskSpace::Reserve(0)), Input::Tick];
-    pair.follower.handle_inputs(tick());
-    pair.follower.handle_inputs(tick());
-    pair.update(1);
-    let last = pair.leader.last();
-    pair.exchange();
-    for _ in 0..5 {
-        pair.follower.handle_inputs(tick());
-    }
-    assert!(pair.follower.last() < last, "no heartbeat has arrived");
-    pair.leader.wait(2);
-    pair.exchange();
-    assert!(pair.follower.last() < last, "the leader acts at a tick");
-    for _ in 0..3 {
-        pair.follower.handle_inputs(tick());
-    }
-    assert_eq!(pair.follower.last(), last);
-}
-
-#[test]
-fn a_follower_delays_appends_while_too_many_entries_are_unapplied() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
-        (config.unapplied_bytes_max, config.part_bytes) = (1, 1);
-    });
-    pair.leader
-        .handle_inputs([Input::FastLinks([NodeId(3)].into())]);
-    let mut deliver = |updates| {
-        pair.update(updates);
-        pair.commit();
-        pair.leader.wait(2);
-        let sent = pair.leader.take_sent_to(3).into_iter();
-        pair.follower.iterate_once(sent.map(|it| receive(1, it)));
-        pair.follower.last()
-    };
-    let accepted = deliver(10);
-    assert_eq!(deliver(1), accepted);
-    pair.follower.handle_inputs([]);
-    assert_eq!(pair.follower.last(), pair.leader.last());
 }

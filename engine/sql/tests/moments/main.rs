@@ -10,6 +10,7 @@ mod databases;
 mod deferred_begin;
 mod deltas;
 mod exactly_once;
+mod follower_memory;
 mod follower_reads;
 mod format_level;
 mod full_disks;

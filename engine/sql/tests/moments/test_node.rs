@@ -86,8 +86,8 @@ pub(super) struct TestNode {
     /// Syncing a file does not complete immediately, and leaves its result in `synced` instead.
     pub(super) syncs_slowly: bool,
     pub(super) synced: Option<Input>,
-    /// Checkpoints fail for lack of space.
-    pub(super) is_disk_full: bool,
+    /// What makes all checkpoints fail.
+    pub(super) obstacle: Option<ringlite_replica::Obstacle>,
     newest_io: IoId,
     serial: u64,
 }
@@ -147,7 +147,7 @@ impl TestNode {
             is_saving: false,
             syncs_slowly: false,
             synced: None,
-            is_disk_full: false,
+            obstacle: None,
             sent: Vec::new(),
             outbox: Vec::new(),
             base_fault: None,
@@ -328,11 +328,11 @@ impl TestNode {
             }
             Effect::Checkpoint { database, ends } => {
                 self.check_announced(database, &ends);
-                if self.is_disk_full {
+                if let Some(obstacle) = self.obstacle {
                     return Some(Input::Checkpointed {
                         database,
                         end: None,
-                        obstacle: ringlite_replica::Obstacle::FullDisk,
+                        obstacle,
                         has_unverified_pages: false,
                     });
                 }

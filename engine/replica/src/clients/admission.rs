@@ -41,7 +41,8 @@ impl<'a> Admission<'a> {
         let has_capacity = self.speculation.bytes() < bytes_max
             && self.speculation.batch().large_bytes() < 2 * bytes_max
             && !self.speculation.batch().is_full_of_records()
-            && self.members.check_writes(context).is_ok();
+            && self.members.check_writes(context).is_ok()
+            && !self.members.waits_for_full_voter(context);
         has_capacity && !self.is_transferring()
     }
 

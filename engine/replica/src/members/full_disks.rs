@@ -112,6 +112,24 @@ impl Members {
         }
     }
 
+    /// Whether writers have to wait for a nearly full voter that lags, although a quorum needs it in
+    /// place of an exhausted one. Their commits would use up what that one has left for a drop.
+    pub(crate) fn waits_for_full_voter(&self, context: &Context) -> bool {
+        let Some(limit) = &self.disks.limit else {
+            return false;
+        };
+        let is_exhausted = |id: &NodeId| context.space_on(*id) == DiskSpace::Exhausted;
+        let keeps_up = |id: &&NodeId| {
+            let mut peers = context.raft.peers();
+            !is_exhausted(id)
+                && !peers.any(|it| it.id == **id && it.matched < context.raft.commit())
+        };
+        limit.full.iter().any(is_exhausted) && {
+            let (others, full) = voters_by_space(context);
+            others.len() + full.iter().filter(keeps_up).count() < quorum(context)
+        }
+    }
+
     /// Checks that a database may be created.
     pub(crate) fn check_creation(&self, context: &Context) -> Result<(), Error> {
         self.recovered.check_not_superseded(context)?;

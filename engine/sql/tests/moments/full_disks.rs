@@ -46,6 +46,21 @@ fn writes_are_rejected_unless_a_quorum_has_space() {
     assert_eq!(node.rows(), 2);
 }
 
+/// Otherwise the exhausted voter would commit every write, until it could not even take a drop.
+#[test]
+fn writers_wait_for_a_nearly_full_voter_that_has_to_replace_an_exhausted_one() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let reserve = DiskSpace::Reserve(1 << 20).encode();
+    for _ in 0..100 {
+        tick(&mut node, [FULL, reserve]);
+    }
+    let before = node.last();
+    node.execute(session, "PRAGMA user_version = 1");
+    assert_eq!(node.last(), before);
+    node.handle_inputs([node.accepted_by(3, before)]);
+    assert!(node.last() > before);
+}
+
 #[test]
 fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
     let (mut node, _) = TestNode::leading(|_| ());

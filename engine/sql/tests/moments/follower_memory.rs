@@ -160,9 +160,10 @@ fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
         limit_wal(config);
         config.shared_wal_bytes = Some(config.wal_bytes_max);
     });
+    let applied = pair.follower.replica().status().applied;
     pair.deliver_burst();
     let recorded = pair.follower.appends.last().unwrap().commit;
-    assert!(recorded <= pair.follower.replica().status().applied.next());
+    assert!(recorded <= applied.next());
 }
 
 /// Otherwise the leader would go on accepting writes, and no memory would be left for a drop.

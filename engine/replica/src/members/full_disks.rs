@@ -4,7 +4,7 @@
 //! transfers leadership if a quorum has space. Otherwise it rejects the writes that would cost it
 //! the quorum: those that enlarge a database, or all of them once the logs are exhausted.
 
-use ringlite_raft::{MemberRole, NodeId};
+use ringlite_raft::{LogIndex, MemberRole, NodeId};
 use ringlite_vfs::GrowthLimit;
 
 use super::Members;
@@ -60,9 +60,11 @@ impl Disks {
             return self.set_write_limit(context, None);
         }
         let is_exhausted = |id: &NodeId| context.space_on(*id) == DiskSpace::Exhausted;
-        let exhausted = full.iter().filter(|id| is_exhausted(id)).count();
-        let can_append = others.len() + full.len() - exhausted >= quorum;
-        let rejects_all = is_exhausted(&context.raft.id()) || exhausted > 0 && !can_append;
+        // A voter that needs a snapshot may have no space for it.
+        let can_append =
+            others.len() + able_to_append(context, &full, context.raft.status().base) >= quorum;
+        let rejects_all =
+            is_exhausted(&context.raft.id()) || full.iter().any(is_exhausted) && !can_append;
         let capacities = full
             .iter()
             .map(|id| context.space_on(*id).transaction_bytes_max());
@@ -119,14 +121,9 @@ impl Members {
             return false;
         };
         let is_exhausted = |id: &NodeId| context.space_on(*id) == DiskSpace::Exhausted;
-        let keeps_up = |id: &&NodeId| {
-            let mut peers = context.raft.peers();
-            !is_exhausted(id)
-                && !peers.any(|it| it.id == **id && it.matched < context.raft.commit())
-        };
         limit.full.iter().any(is_exhausted) && {
             let (others, full) = voters_by_space(context);
-            others.len() + full.iter().filter(keeps_up).count() < quorum(context)
+            others.len() + able_to_append(context, &full, context.raft.commit()) < quorum(context)
         }
     }
 
@@ -164,6 +161,13 @@ fn voters_by_space(context: &Context) -> (Vec<NodeId>, Vec<NodeId>) {
     voters
         .map(|voter| voter.id)
         .partition(|id| context.space_on(*id).is_free())
+}
+
+/// How many of these nearly full voters are not exhausted, and hold the log up to `index`.
+fn able_to_append(context: &Context, full: &[NodeId], index: LogIndex) -> usize {
+    let lags = |id| (context.raft.peers()).any(|peer| peer.id == id && peer.matched < index);
+    let is_able = |id: &&NodeId| context.space_on(**id) != DiskSpace::Exhausted && !lags(**id);
+    full.iter().filter(is_able).count()
 }
 
 fn quorum(context: &Context) -> usize {

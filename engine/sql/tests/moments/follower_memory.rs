@@ -137,10 +137,12 @@ fn pair_with_obstacle(obstacle: Obstacle) -> Pair {
 }
 
 #[test]
-fn a_follower_waits_two_seconds_for_a_reader_that_does_not_end() {
-    let mut pair = pair_with_obstacle(Obstacle::Readers);
-    pair.wait(50);
-    pair.assert_applying_catches_up();
+fn a_follower_waits_two_seconds_for_a_reader_or_a_disk_that_seems_free() {
+    for obstacle in [Obstacle::Readers, Obstacle::FullDisk] {
+        let mut pair = pair_with_obstacle(obstacle);
+        pair.wait(50);
+        pair.assert_applying_catches_up();
+    }
 }
 
 #[test]

@@ -62,6 +62,19 @@ fn writers_wait_for_a_nearly_full_voter_that_has_to_replace_an_exhausted_one() {
 }
 
 #[test]
+fn a_nearly_full_voter_that_needs_a_snapshot_does_not_replace_an_exhausted_one() {
+    let (mut node, _) = TestNode::leading(|config| {
+        (config.log_window_bytes, config.checkpoint_ticks_max) = (0, 1);
+    });
+    let reserve = DiskSpace::Reserve(1 << 20).encode();
+    for _ in 0..100 {
+        tick(&mut node, [FULL, reserve]);
+    }
+    assert!(node.log_base > LogIndex::ZERO);
+    assert!(node.replica().check_writes().is_err());
+}
+
+#[test]
 fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
     let (mut node, _) = TestNode::leading(|_| ());
     node.handle_inputs([Input::DiskSpace(DiskSpace::Exhausted)]);

@@ -114,8 +114,8 @@ impl Members {
         }
     }
 
-    /// Whether writers have to wait for a nearly full voter that lags, although a quorum needs it in
-    /// place of an exhausted one. Their commits would use up what that one has left for a drop.
+    /// Whether writers have to wait for a nearly full voter that lags, although a quorum needs it
+    /// in place of an exhausted one. Their commits would use up what that one has left for a drop.
     pub(crate) fn waits_for_full_voter(&self, context: &Context) -> bool {
         let Some(limit) = &self.disks.limit else {
             return false;

@@ -1,7 +1,7 @@
 //! A MinIO server in a temporary directory.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self, UnixListener};
 use std::os::unix::process::CommandExt as _;
@@ -17,6 +17,8 @@ use super::proxy::FaultProxy;
 use crate::location::{Location, Place};
 use crate::s3::client::{Client, Request};
 
+/// No other server of the tests listens here. One that took MinIO's port would get its requests.
+const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 90);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The script has its own process group, and kills it when its input is closed. That also happens
 /// if the test process dies. A parent-death signal would depend on the thread that started it.
@@ -159,10 +161,7 @@ impl Minio {
 /// MinIO sets SO_REUSEPORT, so two servers would both start, and share the requests.
 fn reserve_port() -> (SocketAddr, UnixListener) {
     loop {
-        let address = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
+        let address = TcpListener::bind((HOST, 0)).unwrap().local_addr().unwrap();
         let name = net::SocketAddr::from_abstract_name(format!("ringlite-minio-{address}"));
         match UnixListener::bind_addr(&name.unwrap()) {
             Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}

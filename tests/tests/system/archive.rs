@@ -162,15 +162,28 @@ fn execute(nodes: &Nodes, database: &str, statements: &str) -> Client {
 
 /// Runs statements, and returns a moment at which the backup has them.
 fn write(nodes: &Nodes, database: &str, statements: &str) -> Moment {
-    wait_for_backup(&mut execute(nodes, database, statements))
+    let mut client = execute(nodes, database, statements);
+    wait_for_reported_backup(|| {
+        let backup = client.status().unwrap()["backup"].take();
+        // Only the writer reports an age, and the leadership of a shard may have moved.
+        if backup["age_seconds"].is_null() {
+            client = nodes.leader();
+            client.open(database).unwrap();
+        }
+        backup
+    })
 }
 
 /// Waits until a node's backup has everything that is committed.
 fn wait_for_backup(client: &mut Client) -> Moment {
+    wait_for_reported_backup(|| client.status().unwrap()["backup"].take())
+}
+
+fn wait_for_reported_backup(mut report: impl FnMut() -> serde_json::Value) -> Moment {
     let began = Moment::now();
     wait_until("a complete backup", || {
         let asked = Moment::now();
-        let backup = client.status().unwrap()["backup"].take();
+        let backup = report();
         let elapsed = asked.since(began).as_secs_f64();
         let is_newer = backup["age_seconds"]
             .as_f64()

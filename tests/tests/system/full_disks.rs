@@ -259,8 +259,8 @@ fn a_member_stays_within_its_memory_when_its_disk_has_space_again() {
     let before = ringlite_tests::process::peak_bytes(process);
     drop(filler);
     site.nodes.assert_identical(DATABASE);
-    let growth = ringlite_tests::process::peak_bytes(process) - before;
-    assert!(growth < 24 << 20, "{growth}");
+    let after = ringlite_tests::process::peak_bytes(process);
+    assert!(after < before + (24 << 20), "from {before} to {after}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn limit_wal(config: &mut Config) {
 }
 
 impl Pair {
-    /// The follower begins a checkpoint that does not end by itself.
+    /// The follower begins a checkpoint that lasts until `finish_checkpoint`.
     fn begin_slow_checkpoint(&mut self) {
         self.follower.syncs_slowly = true;
         self.follower.handle_inputs([Input::Tick]);
@@ -168,7 +168,7 @@ fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
     assert!(recorded <= applied.next());
 }
 
-/// Otherwise the leader would go on accepting writes, and no memory would be left for a drop.
+/// Otherwise the leader would keep accepting writes, and no memory would be left for a drop.
 #[test]
 fn an_exhausted_follower_delays_appends_until_its_leader_knows() {
     let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {

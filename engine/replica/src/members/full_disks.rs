@@ -4,7 +4,7 @@
 //! transfers leadership if a quorum has space. Otherwise it rejects the writes that would cost it
 //! the quorum: those that enlarge a database, or all of them once the logs are exhausted.
 
-use ringlite_raft::{LogIndex, MemberRole, NodeId};
+use ringlite_raft::{MemberRole, NodeId};
 use ringlite_vfs::GrowthLimit;
 
 use super::Members;
@@ -48,7 +48,12 @@ impl WriteLimit {
 
 impl Disks {
     /// Sets or lifts the write limit according to the space on the voters.
-    pub(crate) fn limit_writes(&mut self, context: &mut Context, has_settled: bool) {
+    pub(crate) fn limit_writes(
+        &mut self,
+        context: &mut Context,
+        has_settled: bool,
+        needs_snapshot: impl Fn(NodeId) -> bool,
+    ) {
         let (others, full) = voters_by_space(context);
         let quorum = quorum(context);
         let has_quorum = others.len() >= quorum;
@@ -61,8 +66,7 @@ impl Disks {
         }
         let is_exhausted = |id: &NodeId| context.space_on(*id) == DiskSpace::Exhausted;
         // A voter that needs a snapshot may have no space for it.
-        let can_append =
-            others.len() + able_to_append(context, &full, context.raft.status().base) >= quorum;
+        let can_append = others.len() + able_to_append(context, &full, needs_snapshot) >= quorum;
         let rejects_all =
             is_exhausted(&context.raft.id()) || full.iter().any(is_exhausted) && !can_append;
         let capacities = full
@@ -123,7 +127,9 @@ impl Members {
         let is_exhausted = |id: &NodeId| context.space_on(*id) == DiskSpace::Exhausted;
         limit.full.iter().any(is_exhausted) && {
             let (others, full) = voters_by_space(context);
-            others.len() + able_to_append(context, &full, context.raft.commit()) < quorum(context)
+            let commit = context.raft.commit();
+            let lags = |id| (context.raft.peers()).any(|it| it.id == id && it.matched < commit);
+            others.len() + able_to_append(context, &full, lags) < quorum(context)
         }
     }
 
@@ -163,10 +169,9 @@ fn voters_by_space(context: &Context) -> (Vec<NodeId>, Vec<NodeId>) {
         .partition(|id| context.space_on(*id).is_free())
 }
 
-/// How many of these nearly full voters are not exhausted, and hold the log up to `index`.
-fn able_to_append(context: &Context, full: &[NodeId], index: LogIndex) -> usize {
-    let lags = |id| (context.raft.peers()).any(|peer| peer.id == id && peer.matched < index);
-    let is_able = |id: &&NodeId| context.space_on(**id) != DiskSpace::Exhausted && !lags(**id);
+/// How many of these nearly full voters are neither exhausted nor behind.
+fn able_to_append(context: &Context, full: &[NodeId], is_behind: impl Fn(NodeId) -> bool) -> usize {
+    let is_able = |id: &&NodeId| context.space_on(**id) != DiskSpace::Exhausted && !is_behind(**id);
     full.iter().filter(is_able).count()
 }
 

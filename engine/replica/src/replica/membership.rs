@@ -136,9 +136,8 @@ impl Replica {
         }
         if !self.members.transfer.is_transferring_leadership() {
             let has_settled = self.members.following.has_settled(&self.context);
-            self.members
-                .disks
-                .limit_writes(&mut self.context, has_settled);
+            let needs_snapshot = |member| self.databases.snapshots.is_needed_by(member);
+            (self.members.disks).limit_writes(&mut self.context, has_settled, needs_snapshot);
         }
     }
 

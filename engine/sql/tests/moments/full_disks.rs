@@ -74,6 +74,22 @@ fn a_nearly_full_voter_that_needs_a_snapshot_does_not_replace_an_exhausted_one()
     assert!(node.replica().check_writes().is_err());
 }
 
+/// The leader forgets how far the voter is, but it needs no snapshot.
+#[test]
+fn writes_are_not_rejected_while_a_nearly_full_voter_reconnects() {
+    let (mut node, _) = TestNode::leading(|config| {
+        (config.log_window_bytes, config.checkpoint_ticks_max) = (0, 1);
+    });
+    node.handle_inputs([node.accepted_by(3, node.last())]);
+    let reserve = DiskSpace::Reserve(1 << 20).encode();
+    for _ in 0..100 {
+        tick(&mut node, [FULL, reserve]);
+    }
+    assert!(node.log_base > LogIndex::ZERO);
+    node.handle_inputs([Input::PeerLost { peer: NodeId(3) }, Input::Tick]);
+    assert!(node.replica().check_writes().is_ok());
+}
+
 #[test]
 fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
     let (mut node, _) = TestNode::leading(|_| ());

@@ -182,6 +182,19 @@ impl SmallDisk {
         assert!(command.arg(&self.0).status().unwrap().success());
     }
 
+    /// Limits the files of a btrfs to this many bytes, or lifts the limit. The free space that it
+    /// reports does not change.
+    ///
+    /// # Panics
+    /// If it is another file system.
+    pub fn set_quota(&self, bytes: Option<usize>) {
+        let limit = bytes.map_or("none".into(), |bytes| bytes.to_string());
+        let script = "btrfs quota enable \"$0\" && btrfs qgroup limit $1 \"$0\"";
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).arg(&self.0).arg(limit);
+        assert!(command.status().unwrap().success());
+    }
+
     /// The mount point.
     pub fn path(&self) -> &Path {
         &self.0

@@ -1,10 +1,12 @@
 //! On a full disk the log yields, the node starts, and deleting data lets writes resume.
 
+use std::path::Path;
+
 use ringlite::{Client, ClientError, Value};
 use ringlite_tests::machine;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::scene::integer;
-use ringlite_tests::small_disk::SmallDisk;
+use ringlite_tests::small_disk::{FileSystem, SmallDisk};
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
@@ -33,10 +35,14 @@ impl Site {
     }
 
     fn start_with(count: usize, arguments: &[&str]) -> Self {
+        let mount = |directory: &Path, node| SmallDisk::for_node(directory, node, DISK_BYTES);
+        Self::start_on(count, arguments, mount)
+    }
+
+    fn start_on(count: usize, arguments: &[&str], mount: fn(&Path, usize) -> SmallDisk) -> Self {
         machine::require_namespaces();
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mount = |node| SmallDisk::for_node(directory.path(), node, DISK_BYTES);
-        let disks = (0..count).map(mount).collect();
+        let disks = Vec::from_iter((0..count).map(|node| mount(directory.path(), node)));
         let mut nodes = Nodes::start(PROGRAM, directory.path(), arguments);
         for _ in 1..count {
             nodes.join();
@@ -261,6 +267,24 @@ fn a_member_stays_within_its_memory_when_its_disk_has_space_again() {
     site.nodes.assert_identical(DATABASE);
     let after = ringlite_tests::process::peak_bytes(process);
     assert!(after < before + (24 << 20), "from {before} to {after}");
+}
+
+/// The file system still reports free space. The rows compress well, so they fit into the log.
+#[test]
+fn a_member_treats_a_used_up_quota_as_a_full_disk() {
+    let site = Site::start_on(3, &["--memory", "48MiB"], |directory, node| {
+        let kind = [FileSystem::Memory, FileSystem::Memory, FileSystem::Btrfs][node];
+        SmallDisk::for_node_with(directory, node, 8 * DISK_BYTES, kind)
+    });
+    site.disks[2].set_quota(Some(DISK_BYTES));
+    for _ in 0..300 {
+        site.write("INSERT INTO t (a) VALUES (zeroblob(400000))");
+    }
+    wait_for_impairment(&site);
+    let bytes = ringlite_tests::process::anonymous_bytes(site.nodes.process_of(2));
+    assert!(bytes < 32 << 20, "{bytes}");
+    site.disks[2].set_quota(None);
+    site.nodes.assert_identical(DATABASE);
 }
 
 #[test]

@@ -58,9 +58,16 @@ impl DiskMonitor {
         (self.shards.at(self.place).is_log_exhausted).store(is_exhausted, Ordering::Relaxed);
         self.report_hanging_disk(is_exhausted);
         self.report_slow_disk();
-        let Some((free_bytes, reserve_bytes)) = self.free_and_reserve_bytes() else {
+        let Ok(disk) = Disk::at(self.log.directory()) else {
             return;
         };
+        // Some file systems do not report their size.
+        let free_bytes = if disk.bytes > 0 {
+            disk.free_bytes
+        } else {
+            u64::MAX
+        };
+        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.bytes / 20);
         let was_full = self.is_nearly_full.get();
         let is_full = free_bytes <= reserve_bytes * if was_full { 2 } else { 1 };
         let space = match is_full {
@@ -77,13 +84,6 @@ impl DiskMonitor {
             self.report_own_disk(is_full, 2 * reserve_bytes);
         }
         self.report_write_limit();
-    }
-
-    /// `None` if the file system does not report its size.
-    fn free_and_reserve_bytes(&self) -> Option<(u64, u64)> {
-        let disk = Disk::at(self.log.directory()).ok()?;
-        let reserve_bytes = RESERVE_BYTES_MAX.min(disk.bytes / 20);
-        (disk.bytes > 0).then_some((disk.free_bytes, reserve_bytes))
     }
 
     fn report_own_disk(&self, is_full: bool, required_bytes: u64) {

@@ -54,6 +54,8 @@ pub(crate) struct Checkpoints {
     pub(super) is_unrecorded: bool,
     /// Whether another database was due for a checkpoint at the last tick.
     pub(super) has_backlog: bool,
+    /// How many checkpoints have run out of space while the disk seemed [free](super::quota).
+    pub(super) full_disk_failures: u64,
 }
 
 #[derive(Debug, Default)]
@@ -343,11 +345,13 @@ impl Databases {
                 None => {}
             }
         }
+        let lacks_space = obstacle == Obstacle::FullDisk && end.is_none();
+        self.checkpoints.full_disk_failures += u64::from(lacks_space);
         self.request_prune(context, database);
         self.schedule_restart(context, database);
         if background.is_none() {
             // On a full disk the others would fail too, and delay the compaction of the log.
-            if obstacle == Obstacle::FullDisk && end.is_none() {
+            if lacks_space {
                 self.checkpoints.round.clear();
             }
             return match self.write_next(context) {
@@ -498,7 +502,7 @@ fn follows_another(context: &Context) -> bool {
 
 /// After a checkpoint into a wrong file, the right one would lack those entries if it were put
 /// back. So it waits until another leader's writes fill the memory or the log.
-fn needs_checkpoint_while_wrong(context: &Context, state: &DatabaseState) -> bool {
+pub(super) fn needs_checkpoint_while_wrong(context: &Context, state: &DatabaseState) -> bool {
     follows_another(context)
         && (state.pending_bytes() >= context.config.checkpoint_bytes
             || state.retained_bytes() >= state.wal_bytes_due(&context.config)

@@ -57,9 +57,8 @@ pub(super) struct FileState {
     pub(super) not_before: u64,
     /// What has blocked the last checkpoint.
     pub(super) held_by: Option<Obstacle>,
-    /// For how many ticks a full WAL has been blocked since the file was last written, by readers
-    /// or by a disk that seemed free.
-    pub(super) obstacle_ticks: u64,
+    /// For how many ticks readers have blocked a full WAL since the file was last written.
+    pub(super) readers_wait_ticks: u64,
     /// While checkpoints are behind, writers wait once the WAL reaches this frame. Each tick raises
     /// it.
     pub(super) frames_max: Option<u64>,
@@ -210,7 +209,7 @@ impl FileState {
         }
         self.large.retain(|(index, _)| *index > end);
         self.applied = self.applied.max(end);
-        self.obstacle_ticks = 0;
+        self.readers_wait_ticks = 0;
     }
 
     /// Records the end of a checkpoint, whether or not it has written anything.

@@ -11,6 +11,7 @@ mod listing;
 mod pacing;
 mod parts;
 mod prune;
+mod quota;
 mod restart;
 mod restores;
 mod snapshot;

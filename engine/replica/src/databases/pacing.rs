@@ -24,9 +24,9 @@ const FULL_DISK_MARGIN_FACTOR: u64 = 5;
 const FULL_DISK_MARGIN_BYTES_MIN: u64 = RESERVED_TRANSACTION_BYTES + (1 << 20);
 /// A leader has acted on the report of a full disk after this many ticks.
 const FULL_DISK_REPORT_TICKS: u64 = 3;
-/// How long a follower with a full WAL waits for an obstacle that should end after half of this. An
-/// application's code may keep its snapshot, and a disk that seems free may have a quota.
-const OBSTACLE_TICKS_MAX: u64 = 200;
+/// How long a follower with a full WAL waits for readers. They are told to end after half of this,
+/// but an application's code may keep its snapshot.
+const READERS_WAIT_TICKS_MAX: u64 = 200;
 
 /// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
 /// log that is replayed after a crash.
@@ -178,9 +178,8 @@ impl Databases {
             if state.is_blocked() && start.is_some_and(|start| context.now - start.tick > 1) {
                 state.file.held_by = None;
             }
-            let is_held = state.is_blocked()
-                || state.file.held_by == Some(Obstacle::FullDisk) && context.disk_space.is_free();
-            state.file.obstacle_ticks += u64::from(is_held && is_full(context, state));
+            state.file.readers_wait_ticks +=
+                u64::from(state.is_blocked() && is_full(context, state));
             state.file.frames_max = is_behind(context, state).then(|| {
                 let free_bytes =
                     (context.config.wal_bytes_hard).saturating_sub(state.excess_bytes());
@@ -312,13 +311,12 @@ impl Databases {
             }
             // It would not serve for as long as the obstacle lasts.
             Some(_) if context.raft.role() == Role::Leader => false,
-            // Readers are about to be ended. And since it is not stalled, the disk has space again.
-            Some(Obstacle::Readers | Obstacle::FullDisk)
-                if state.file.obstacle_ticks < OBSTACLE_TICKS_MAX =>
-            {
-                is_full(context, state)
+            Some(Obstacle::Readers) => {
+                is_full(context, state) && state.file.readers_wait_ticks < READERS_WAIT_TICKS_MAX
             }
-            Some(_) => self.is_throttled(context, id, state),
+            // It is not stalled, so the disk seems free. The retry succeeds, or reveals a quota.
+            Some(Obstacle::FullDisk) => is_full(context, state),
+            Some(Obstacle::Pin | Obstacle::LostFile) => self.is_throttled(context, id, state),
         };
         (is_full(context, state) || self.pacing.is_shared_memory_full) && waiting_helps()
     }

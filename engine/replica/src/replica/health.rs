@@ -56,12 +56,20 @@ impl Replica {
         self.context.raft.has_been_member()
     }
 
-    pub(super) fn disk_measured(&mut self, space: DiskSpace) {
+    pub(super) fn disk_measured(&mut self, measured: DiskSpace) {
+        let space = self.databases.usable_space(&self.context, measured);
         self.databases.watch_full_disk(&self.context);
         let is_exhausted = !space.is_free() && self.databases.is_memory_exhausted(&self.context);
         self.context.disk_measured(match is_exhausted {
             true => DiskSpace::Exhausted,
             false => space,
+        });
+    }
+
+    pub(super) fn space_for_databases_measured(&mut self, count: u64) {
+        self.set_space_for_databases(match self.databases.is_quota_used_up() {
+            true => 0,
+            false => count,
         });
     }
 

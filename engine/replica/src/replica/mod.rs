@@ -176,7 +176,7 @@ impl Replica {
                 self.flush();
             }
             Input::DiskSpace(space) => self.disk_measured(space),
-            Input::SpaceForDatabases(count) => self.set_space_for_databases(count),
+            Input::SpaceForDatabases(count) => self.space_for_databases_measured(count),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             other => self.step_databases(other),
         }

@@ -7,6 +7,8 @@ use super::deltas::Pair;
 use super::test_node::receive;
 use super::{INSERT, Input};
 
+const FREE: DiskSpace = DiskSpace::Free(1 << 40);
+
 /// The follower's WAL has a limit of 200 KB.
 fn limit_wal(config: &mut Config) {
     config.set_wal_bytes(50_000);
@@ -56,6 +58,22 @@ impl Pair {
             self.exchange();
             self.follower.handle_inputs([Input::Tick]);
         }
+    }
+
+    fn wait_on_free_disk(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            let measured = [Input::DiskSpace(FREE), Input::SpaceForDatabases(1000)];
+            self.follower.handle_inputs(measured);
+            self.wait(1);
+        }
+    }
+
+    /// Whether the follower has reported this state of its disk to the leader.
+    fn has_reported(&mut self, space: DiskSpace) -> bool {
+        self.leader.wait(2);
+        self.exchange();
+        let mut peers = self.leader.replica().peer_statuses();
+        peers.any(|peer| peer.id == NodeId(3) && peer.room_bytes == space.encode())
     }
 
     fn assert_applying_catches_up(&mut self) {
@@ -137,12 +155,59 @@ fn pair_with_obstacle(obstacle: Obstacle) -> Pair {
 }
 
 #[test]
-fn a_follower_waits_two_seconds_for_a_reader_or_a_disk_that_seems_free() {
-    for obstacle in [Obstacle::Readers, Obstacle::FullDisk] {
-        let mut pair = pair_with_obstacle(obstacle);
-        pair.wait(50);
-        pair.assert_applying_catches_up();
-    }
+fn a_follower_waits_two_seconds_for_a_reader_that_does_not_end() {
+    let mut pair = pair_with_obstacle(Obstacle::Readers);
+    pair.wait(50);
+    pair.assert_applying_catches_up();
+}
+
+/// The follower has a burst, and its checkpoints fail although its disk seems free.
+fn pair_with_quota(shared_wal_bytes: Option<u64>) -> Pair {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        limit_wal(config);
+        config.shared_wal_bytes = shared_wal_bytes;
+    });
+    pair.follower.obstacle = Some(Obstacle::FullDisk);
+    pair.deliver_burst();
+    pair.follower.persist();
+    pair.wait_on_free_disk(5);
+    pair.assert_applying_waits();
+    assert!(pair.has_reported(FREE), "space may have been freed");
+    pair.wait_on_free_disk(20);
+    assert!(!pair.has_reported(FREE));
+    pair
+}
+
+/// Otherwise it would never reach the drop that makes space.
+#[test]
+fn a_follower_with_a_quota_reports_a_full_disk_and_keeps_applying() {
+    let mut pair = pair_with_quota(None);
+    assert!(pair.has_reported(DiskSpace::Reserve(0)));
+    assert_eq!(pair.unapplied_entries(), 0);
+    pair.follower.obstacle = None;
+    pair.wait_on_free_disk(20);
+    assert!(pair.has_reported(FREE));
+}
+
+#[test]
+fn a_follower_with_a_quota_waits_before_it_creates_a_database() {
+    let mut pair = pair_with_quota(None);
+    pair.leader.open_database(2, "other");
+    pair.commit();
+    pair.wait_on_free_disk(5);
+    assert!(pair.follower.replica().find_database("other").is_none());
+    pair.follower.obstacle = None;
+    pair.wait_on_free_disk(20);
+    assert!(pair.follower.replica().find_database("other").is_some());
+}
+
+#[test]
+fn a_follower_with_a_quota_is_exhausted_at_the_limit_of_its_memory() {
+    let mut pair = pair_with_quota(Some(50_000));
+    assert!(pair.has_reported(DiskSpace::Exhausted));
+    pair.follower.obstacle = None;
+    pair.wait_on_free_disk(20);
+    assert!(pair.has_reported(FREE));
 }
 
 #[test]

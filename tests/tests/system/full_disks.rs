@@ -126,6 +126,12 @@ impl Site {
 fn the_log_for_an_absent_member_yields_to_free_space() {
     let mut site = Site::start(2);
     site.nodes.kill(1);
+    // It counts as absent after the election timeout. A fast machine fills the disk sooner.
+    wait_until("an absent member", || {
+        let members = site.nodes.members();
+        let is_absent = |member: &serde_json::Value| member["silent_ms"].as_u64() >= Some(1000);
+        (members.iter().any(is_absent).then_some(())).ok_or(format!("{members:?}"))
+    });
     let mut client = site.client();
     for _ in 0..3 * DISK_BYTES / 2 / ROW_BYTES {
         client.execute(OVERWRITE, &[]).unwrap();

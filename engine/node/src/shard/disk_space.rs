@@ -69,7 +69,8 @@ impl DiskMonitor {
         };
         let reserve_bytes = RESERVE_BYTES_MAX.min(disk.bytes / 20);
         let was_full = self.is_nearly_full.get();
-        let is_full = free_bytes <= reserve_bytes * if was_full { 2 } else { 1 };
+        let full_shards = self.shards.with_full_disk();
+        let is_full = full_shards.measured(self.place.number, free_bytes, reserve_bytes);
         let space = match is_full {
             _ if is_exhausted => DiskSpace::Exhausted,
             true => DiskSpace::Reserve(free_bytes),

@@ -13,6 +13,7 @@ use ringlite_replica::request::Account;
 use ringlite_replica::{ClusterSettings, Guidance, Impairment, Result, ShardPlace, shard_of};
 
 use super::commands::{Commands, ShardCommand, query};
+use super::full_shards::FullShards;
 use super::link::LeaderLink;
 use super::positions::Positions;
 use super::readers::Readers;
@@ -147,6 +148,7 @@ struct Known {
     is_superseded: AtomicBool,
     /// The shard that overwrites its files. They take turns, since they share the free space.
     overwriting: Mutex<Option<u32>>,
+    with_full_disk: FullShards,
     functions: Functions,
     statement_totals: Arc<Totals>,
     /// The current warnings of each source.
@@ -193,6 +195,10 @@ impl Shards {
         for warning in new.iter().filter(|warning| !known.contains(warning)) {
             warn!("{warning}");
         }
+    }
+
+    pub(super) fn with_full_disk(&self) -> &FullShards {
+        &self.0.with_full_disk
     }
 
     /// Whether a shard may overwrite its files. No other may until [`Shards::end_overwrite`].

@@ -21,6 +21,7 @@ mod digests;
 mod disk_space;
 mod effects;
 mod fetch;
+mod full_shards;
 mod halt;
 pub mod handles;
 mod iteration;

@@ -20,7 +20,8 @@ fn set_flag(nodes: &Nodes, flag: &str) -> Moment {
     write(nodes, "main.db", &format!("UPDATE t SET flag = '{flag}'"))
 }
 
-/// The flags of the candidates for an ambiguous time.
+/// The flags of the candidates for an ambiguous time. An estimate can be early by the length of a
+/// restart, and so precede the first row; such a candidate is left out.
 fn candidates(site: &Site, at: Moment) -> Vec<String> {
     let file = site.path("candidate.db");
     let restore = |at: &str| {
@@ -36,9 +37,10 @@ fn candidates(site: &Site, at: Moment) -> Vec<String> {
     );
     let flag = |line: &str| {
         restore(line.split_whitespace().next().unwrap()).succeeded();
-        value_in(&file, FLAG)
+        let has_rows = |table| value_in(&file, &format!("SELECT count(*) FROM {table}")) != "0";
+        (has_rows("sqlite_schema") && has_rows("t")).then(|| value_in(&file, FLAG))
     };
-    refused.stderr.lines().skip(1).map(flag).collect()
+    refused.stderr.lines().skip(1).filter_map(flag).collect()
 }
 
 #[test]

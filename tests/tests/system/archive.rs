@@ -15,7 +15,7 @@ mod timelines;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringlite::Client;
 use ringlite_archive::Moment;
@@ -180,15 +180,15 @@ fn wait_for_backup(client: &mut Client) -> Moment {
 }
 
 fn wait_for_reported_backup(mut report: impl FnMut() -> serde_json::Value) -> Moment {
-    let began = Moment::now();
+    // A moment would be too coarse: a commit can take less than a millisecond.
+    let began = Instant::now();
     wait_until("a complete backup", || {
-        let asked = Moment::now();
+        let elapsed = began.elapsed().as_secs_f64();
         let backup = report();
-        let elapsed = asked.since(began).as_secs_f64();
         let is_newer = backup["age_seconds"]
             .as_f64()
             .is_some_and(|age| age < elapsed);
-        // The state may have been taken while the request was on its way, so after `asked`.
+        // The state may have been taken while the request was on its way.
         is_newer.then(Moment::now).ok_or(backup.to_string())
     })
 }

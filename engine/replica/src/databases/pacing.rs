@@ -24,7 +24,7 @@ const FULL_DISK_MARGIN_FACTOR: u64 = 5;
 const FULL_DISK_MARGIN_BYTES_MIN: u64 = RESERVED_TRANSACTION_BYTES + (1 << 20);
 /// A leader has acted on the report of a full disk after this many ticks.
 const FULL_DISK_REPORT_TICKS: u64 = 3;
-/// How long a follower with a full WAL waits for readers. They are told to end after half of this,
+/// How long a follower with a full WAL waits for readers. The node ends them after half of this,
 /// but an application's code may keep its snapshot.
 const READERS_WAIT_TICKS_MAX: u64 = 200;
 

@@ -302,20 +302,6 @@ impl Nodes {
         }
     }
 
-    /// Waits until the cluster has the highest format level that its members allow. A database
-    /// that is created earlier gets its content digest only after a delay.
-    pub fn wait_for_format_level(&self) {
-        wait_until("the highest format level", || {
-            let status = self.leader().node_status().map_err(|it| it.to_string())?;
-            let (level, members) = (status.first.format_level, &status.first.members);
-            let allowed = members.iter().map(|it| it.format_level_max).min().flatten();
-            match allowed.is_some() && level == allowed {
-                true => Ok(()),
-                false => Err(format!("{level:?} of {allowed:?}")),
-            }
-        });
-    }
-
     /// A client of the node at `address`, which need not be the leader.
     fn client_of(&self, address: &str) -> Result<Client, ClientError> {
         match self.tls() {

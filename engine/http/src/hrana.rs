@@ -212,7 +212,7 @@ async fn stateless(
     if context.tag.is_some() || !found.as_ref().is_some_and(Stateless::needs_new_leader) {
         return Ok(found);
     }
-    match format_level(http, database).await {
+    match http.format_level(database).await {
         None if has_key => Err(Error::NotLeader { leader: None }.into()),
         level => Ok(found.filter(|_| level >= Some(FormatLevel::UNATTENDED))),
     }
@@ -231,12 +231,8 @@ async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> Result
     if !is_lone || http.router.shard(database).is_some_and(is_leader) {
         return Ok(false);
     }
-    let level = format_level(http, database).await;
+    let level = http.format_level(database).await;
     Ok(level.ok_or(Error::NotLeader { leader: None })? < FormatLevel::UNATTENDED)
-}
-
-async fn format_level(http: &Http, database: &str) -> Option<FormatLevel> {
-    http.node.shards.of(database)?.format_level().await
 }
 
 /// A request with a valid body.

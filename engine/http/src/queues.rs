@@ -17,8 +17,9 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use ringlite_protocol::Principal;
+use ringlite_raft::FormatLevel;
 use ringlite_replica::{
-    Error,
+    BusyReason, Error,
     request::{Account, Batch, BatchUse, StatementResult},
 };
 use ringlite_runtime::executor;
@@ -43,6 +44,8 @@ const WRITE_BYTES: usize = 512;
 const UNREPORTED_MAX: usize = 4_096;
 /// A stopping node gives up when no queued write has completed for this long.
 const DRAIN_STALL_MAX: Duration = Duration::from_secs(20);
+/// How long a write with an idempotency key waits for the commit of a higher format level.
+const LEVEL_COMMIT_TIME_MAX: Duration = Duration::from_secs(5);
 const STOPPING: &str = "the node is stopping, and the write was not executed: use another node";
 /// Parameters that affect only the response to the client.
 const RESPONSE_PARAMETERS: [&str; 10] = [
@@ -180,12 +183,8 @@ async fn admit(
     }
     let is_text = queries::is_text(&request);
     let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
-    let shard = http.router.shard(database_of(parameters));
-    if idempotency_key.is_some() && !shard.is_some_and(|shard| shard.records_write_ids()) {
-        // The leader's rejection would come after the response, and lose the write.
-        let reason = "Idempotency-Key with queue needs a cluster at format level 6: upgrade all \
-                      members, or omit the header";
-        return Err(plain(StatusCode::BAD_REQUEST, reason));
+    if idempotency_key.is_some() {
+        check_keys_are_supported(http, database_of(parameters)).await?;
     }
     Ok(Queued {
         principal: context.principal.clone(),
@@ -206,6 +205,27 @@ async fn admit(
         waiter: None,
         earlier_loss: None,
     })
+}
+
+/// The leader's rejection of an idempotency key would come after the response, and lose the write.
+/// A level that allows keys must therefore be committed.
+async fn check_keys_are_supported(http: &Http, database: &str) -> Result<(), Response> {
+    let deadline = Instant::now() + LEVEL_COMMIT_TIME_MAX;
+    while !(http.router.shard(database)).is_some_and(|shard| shard.records_write_ids()) {
+        match http.format_level(database).await {
+            None => return Err(error_response(&Error::NotLeader { leader: None })),
+            Some(level) if level < FormatLevel::WRITE_IDS => {
+                let reason = "Idempotency-Key with queue needs a cluster at format level 6: \
+                              upgrade all members, or omit the header";
+                return Err(plain(StatusCode::BAD_REQUEST, reason));
+            }
+            Some(_) if Instant::now() > deadline => {
+                return Err(error_response(&Error::busy(BusyReason::FormatLevelRising)));
+            }
+            Some(_) => executor::sleep(POLL_INTERVAL).await,
+        }
+    }
+    Ok(())
 }
 
 /// Rejects a write early if the leader is known to deny it. The leader checks again.

@@ -17,7 +17,6 @@ fn cluster(directory: &Path, roles: [usize; 3], arguments: &[&str]) -> Nodes {
         nodes.join();
     }
     nodes.wait_for_roles(roles);
-    nodes.wait_for_format_level();
     let mut client = nodes.leader();
     client.open("app").unwrap();
     (client.execute("CREATE TABLE t AS SELECT 1 AS a", &[])).unwrap();

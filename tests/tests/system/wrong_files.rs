@@ -23,7 +23,6 @@ fn cluster(directory: &Path, roles: [usize; 3], arguments: &[&str]) -> Nodes {
         nodes.join();
     }
     nodes.wait_for_roles(roles);
-    nodes.wait_for_format_level();
     for name in ["app", "other"] {
         let mut client = session(&nodes, name);
         client.execute("CREATE TABLE t (a)", &[]).unwrap();

@@ -45,11 +45,12 @@ impl Publisher {
         self.published.set(None);
     }
 
-    /// Publishes the log position, the applied index and the leader.
+    /// Publishes the log position, the format level, the applied index and the leader.
     pub(super) fn publish(&self, sql: &Sql) {
         let readers = &self.handle.readers;
         let position = self.replica.with(Replica::log_position);
         readers.write_ids().publish(position);
+        sql.set_format_level(self.replica.with(Replica::format_level));
         let now = self.replica.with(|replica| {
             let (applied, serving) = replica.serves_at();
             (applied, serving, replica.serving_leader())
@@ -65,7 +66,6 @@ impl Publisher {
                 serving,
             });
             self.handle.watchers.applied.raise(applied.0);
-            sql.set_format_level(self.replica.with(Replica::format_level));
             sql.set_cluster(self.handle.positions.cluster());
         }
     }

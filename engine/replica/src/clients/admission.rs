@@ -86,8 +86,8 @@ impl<'a> Admission<'a> {
         transfer.is_transferring_leadership() && !transfer.awaits_transactions()
     }
 
-    pub(super) fn waits_for_transfer(&self, session: SessionId) -> bool {
-        self.members.transfer.holds_back(session)
+    pub(super) fn has_held_request(&self, session: SessionId) -> bool {
+        self.members.held.has_session(session)
     }
 
     pub(super) fn has_uncommitted_record(&self, owner: Owner) -> bool {

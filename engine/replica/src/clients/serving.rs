@@ -196,7 +196,7 @@ impl Clients {
                 && !session.is_running()
                 && session.last_active_tick + context.config.write_idle_ticks <= now
                 && self.is_waited_for(context, admission, &session.databases)
-                && !admission.waits_for_transfer(id)
+                && !admission.has_held_request(id)
             {
                 idle.insert(id);
             }

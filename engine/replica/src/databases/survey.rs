@@ -209,6 +209,11 @@ impl Surveys {
         disputed.filter_map(|(id, it)| it.has_differing_copies.then_some(*id))
     }
 
+    /// Called when this node starts to serve, before it raises the format level.
+    pub(crate) fn started_serving(&mut self, context: &Context) {
+        self.is_first_leader |= context.format_level() < FormatLevel::CONTENT_DIGESTS;
+    }
+
     /// On each tick. Returns a database whose file on this leader differs from the majority's.
     pub(crate) fn tick(
         &mut self,
@@ -216,7 +221,6 @@ impl Surveys {
         catalogue: &mut Catalogue,
     ) -> Option<DatabaseId> {
         let has_digests = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
-        self.is_first_leader |= !has_digests && context.serving;
         if context.raft.leader() != Some(context.raft.id()) {
             // The deadline for the first entry, if this node is elected now.
             self.ends_at = context.now + WAIT_TIMEOUTS * context.election_ticks();

@@ -4,15 +4,13 @@
 //! is the successor asked to take over, so no outcome is unknown. The held requests get "not
 //! leader" as soon as the new leader is known.
 
-use std::collections::VecDeque;
-
 use ringlite_raft::{LogIndex, NodeId, Role, TransferError, Unfit};
 
 use super::{Impairment, Members};
 use crate::Error;
 use crate::context::Context;
 use crate::error::BusyReason;
-use crate::request::{Request, RequestId, SessionId, SessionOptions};
+use crate::request::RequestId;
 
 /// A leadership transfer in progress.
 #[derive(Debug)]
@@ -44,9 +42,6 @@ pub(crate) enum Progress {
     Over(Result<(), Error>),
 }
 
-/// A request that waits for the end of a transfer.
-type HeldBack = (RequestId, SessionOptions, Request);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Requests in flight are finishing.
@@ -58,29 +53,13 @@ enum Stage {
     Over,
 }
 
-/// The transfer in progress, if any, and the requests that wait for it to end.
+/// The transfer in progress, if any.
 #[derive(Debug, Default)]
 pub(crate) struct LeadershipTransfer {
     current: Option<Transfer>,
-    held_back: VecDeque<HeldBack>,
 }
 
 impl LeadershipTransfer {
-    /// Whether a finished transfer has left requests that can resume.
-    pub(crate) fn has_held_back(&self) -> bool {
-        self.current.is_none() && !self.held_back.is_empty()
-    }
-
-    /// Whether a request of this session waits for the transfer to end.
-    pub(crate) fn holds_back(&self, session: SessionId) -> bool {
-        self.held_back.iter().any(|(id, ..)| id.session == session)
-    }
-
-    /// Whether this request waits for the transfer to end.
-    pub(crate) fn holds_back_request(&self, request: RequestId) -> bool {
-        self.held_back.iter().any(|(id, ..)| *id == request)
-    }
-
     /// Whether the transfer waits for in-flight requests.
     pub(crate) fn is_draining(&self) -> bool {
         self.current
@@ -128,38 +107,6 @@ impl LeadershipTransfer {
     /// Whether a leadership transfer is in progress, or has just completed.
     pub(crate) fn is_transferring_leadership(&self) -> bool {
         self.current.is_some()
-    }
-
-    /// Holds a request back during a transfer. Otherwise returns it.
-    pub(crate) fn hold_back(
-        &mut self,
-        id: RequestId,
-        options: SessionOptions,
-        request: Request,
-    ) -> Option<Request> {
-        if self.current.is_none() {
-            return Some(request);
-        }
-        self.held_back.push_back((id, options, request));
-        None
-    }
-
-    /// Removes and returns the held requests of a session that has ended.
-    pub(crate) fn forget_held_back(&mut self, session: SessionId) -> Vec<RequestId> {
-        let held_back = std::mem::take(&mut self.held_back).into_iter();
-        let (forgotten, others) = held_back.partition(|(id, ..)| id.session == session);
-        self.held_back = others;
-        let forgotten: VecDeque<HeldBack> = forgotten;
-        forgotten.into_iter().map(|(id, ..)| id).collect()
-    }
-
-    /// Takes the next held request once the transfer is over. It runs here if this node is still
-    /// the leader.
-    pub(crate) fn next_held_back(&mut self) -> Option<HeldBack> {
-        match self.current {
-            Some(_) => None,
-            None => self.held_back.pop_front(),
-        }
     }
 
     /// This node is no longer the leader.

@@ -8,10 +8,13 @@
 //! member always blocks that, since it may return with an older version. Announced levels therefore
 //! need not be stored: each connection repeats them. A member that has not joined yet blocks
 //! nothing, and must support the level when it joins.
+//!
+//! A new log starts at level 0 too. Its leader holds requests back until it has raised the level,
+//! so that those to a new cluster do not meet the limits of the oldest version.
 
 use std::collections::BTreeMap;
 
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::{FormatLevel, LogIndex, NodeId};
 
 use super::Members;
 use crate::context::Context;
@@ -21,6 +24,8 @@ use crate::context::Context;
 pub struct FormatLevels {
     /// The level that applies to new entries, as far as this node knows.
     pub reached: FormatLevel,
+    /// Whether the cluster is new or this node has just joined, and a higher level is expected.
+    pub is_pending: bool,
     /// The highest level that this node and each connected node support.
     pub understood: BTreeMap<NodeId, FormatLevel>,
 }
@@ -31,6 +36,8 @@ pub(crate) struct PeerLevels {
     highest: BTreeMap<NodeId, FormatLevel>,
     /// The level of the leader's log, if this node has had to request it.
     reported: FormatLevel,
+    /// The ticks on which this node has known a leader.
+    ticks_with_leader: u64,
 }
 
 impl PeerLevels {
@@ -40,6 +47,10 @@ impl PeerLevels {
 
     pub(crate) fn disconnected(&mut self, peer: NodeId) {
         self.highest.remove(&peer);
+    }
+
+    pub(crate) fn tick(&mut self, context: &Context) {
+        self.ticks_with_leader += u64::from(context.raft.leader().is_some());
     }
 
     pub(crate) fn report(&mut self, reached: FormatLevel) {
@@ -55,8 +66,19 @@ impl PeerLevels {
         understood.insert(context.raft.id(), context.config.raft.format_level_max);
         FormatLevels {
             reached: context.format_level().max(self.reported),
+            is_pending: self.is_first_level_pending(context),
             understood,
         }
+    }
+
+    /// Whether this node's log has no writes and no level yet, and no connected node holds it at
+    /// the lowest level. A member may never connect, so this ends a while after the election.
+    pub(super) fn is_first_level_pending(&self, context: &Context) -> bool {
+        let (lowest, own) = (FormatLevel::default(), context.config.raft.format_level_max);
+        self.ticks_with_leader < context.config.level_wait_ticks
+            && context.last_write == LogIndex::ZERO
+            && context.format_level().max(self.reported) == lowest
+            && self.highest.values().chain([&own]).all(|it| *it > lowest)
     }
 
     /// The highest level that a node supports; `None` if it is not connected.
@@ -82,7 +104,8 @@ impl PeerLevels {
 }
 
 impl Members {
-    /// On each tick: raises the level if all members support a higher one.
+    /// Raises the level if all members support a higher one. Runs when a leader starts to serve,
+    /// and on each tick.
     pub(crate) fn raise_format_level(&self, context: &mut Context) {
         let reached = context.format_level();
         // The first shard's level decides whether an older version can still join, so the other

@@ -4,6 +4,7 @@ mod capture;
 mod changes;
 mod duplicate_cluster;
 mod full_disks;
+mod held_requests;
 mod leadership_transfer;
 mod level;
 mod managed;
@@ -25,6 +26,7 @@ use changes::Goal;
 pub(crate) use changes::{Progress, check_newcomer};
 pub use duplicate_cluster::{Caller, OwnCluster, is_duplicate, is_young};
 use full_disks::Disks;
+use held_requests::HeldRequests;
 use leadership_transfer::LeadershipTransfer;
 pub(crate) use leadership_transfer::{Progress as TransferProgress, Purpose, successor_timed_out};
 pub use level::FormatLevels;
@@ -52,6 +54,7 @@ pub(crate) struct Members {
     voters_of_other_shards: BTreeSet<NodeId>,
     pub(crate) settings: Settings,
     pub(crate) transfer: LeadershipTransfer,
+    pub(crate) held: HeldRequests,
     pub(crate) preference: Preference,
     pub(crate) reports: Reports,
     pub(crate) leader_presence: succession::LeaderPresence,

@@ -98,14 +98,8 @@ impl Members {
         if !self.settings.has_unrecorded_options(context)
             || context.is_change_in_flight()
             || self.transfer.is_transferring_leadership()
+            || context.format_level() < FormatLevel::SETTINGS
         {
-            return false;
-        }
-        if context.format_level() < FormatLevel::SETTINGS {
-            // An embedded node may stop again before its first tick.
-            if context.raft.configuration().members().len() == 1 {
-                self.raise_format_level(context);
-            }
             return false;
         }
         match context.settings_with(context.config.options) {

@@ -27,6 +27,8 @@ impl Replica {
         self.context
             .effects
             .push_back(DatabaseEffect::SetWritable(true).into());
+        self.databases.surveys.started_serving(&self.context);
+        self.members.raise_format_level(&mut self.context);
         self.choose_page_format();
     }
 

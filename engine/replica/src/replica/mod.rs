@@ -385,6 +385,7 @@ impl Replica {
             true => self.members.keep_roles(&mut self.context),
             false => self.follow_first_shard(),
         }
+        self.members.levels.tick(&self.context);
         self.members.raise_format_level(&mut self.context);
     }
 

@@ -41,16 +41,12 @@ impl Replica {
             self.reject(id, error);
             return;
         }
-        let transfer = &mut self.members.transfer;
-        let continues_transaction = transfer.awaits_transactions()
+        let continues_transaction = self.members.transfer.awaits_transactions()
             && self.clients.is_in_transaction(id.session)
-            && !transfer.holds_back(id.session);
-        let Some(request) = (match continues_transaction {
-            true => Some(request),
-            false => transfer.hold_back(id, options, request),
-        }) else {
-            return;
-        };
+            && !self.members.held.has_session(id.session);
+        if self.members.holds_requests(&self.context) && !continues_transaction {
+            return self.members.held.push(id, options, request);
+        }
         if !self.context.serving {
             self.reject(id, self.context.not_leader());
             return;
@@ -162,7 +158,7 @@ impl Replica {
 
     pub(super) fn abandon(&mut self, request: RequestId) {
         // The request may still begin a transaction, so this has to follow it.
-        if self.members.transfer.holds_back_request(request) {
+        if self.members.held.contains(request) {
             let (id, work) = (internal_request(request.session), Work::Abandon(request));
             return self.handle_request(id, SessionOptions::default(), Request::Sql(work));
         }
@@ -177,7 +173,7 @@ impl Replica {
 
     /// Handles a client that has closed its session or disconnected.
     pub(super) fn close_session(&mut self, id: SessionId) {
-        let held_back = self.members.transfer.forget_held_back(id);
+        let held_back = self.members.held.remove_session(id);
         self.clients
             .reject_pending(&mut self.context, id, held_back);
         self.databases
@@ -211,7 +207,7 @@ impl Replica {
         if self.clients.resume_session(&mut self.context, &admission) {
             return true;
         }
-        if let Some((id, options, request)) = self.members.transfer.next_held_back() {
+        if let Some((id, options, request)) = self.members.release_request(&self.context) {
             self.handle_request(id, options, request);
             return true;
         }
@@ -222,7 +218,7 @@ impl Replica {
 
     /// Whether [`Replica::resume`] has work to do.
     pub(super) fn can_resume(&self) -> bool {
-        self.members.transfer.has_held_back()
+        self.members.can_release_request(&self.context)
             || self.clients.has_resumable(&self.context, &self.admission())
     }
 

@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use ringlite_raft::FormatLevel;
 use ringlite_replica::{Error, Result};
@@ -26,9 +25,6 @@ use crate::subject::Subject;
 use ringlite_changes::configuration::Command;
 use ringlite_changes::tables::Captured;
 use ringlite_changes::{TABLE, TRANSACTION_TABLE};
-
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The change capture of a session.
 #[derive(Default)]
@@ -260,21 +256,13 @@ fn check_capture_is_possible(connection: &SessionConnection) -> Result<()> {
             "capturing changes needs the name {TRANSACTION_TABLE}"
         )));
     }
-    // An older leader would write without capturing. A new cluster reaches the level with its first
-    // tick, so this run moves to a worker and lets the event loop continue.
-    let (environment, started) = (connection.environment(), Instant::now());
-    while environment.format_level() < FormatLevel::CHANGE_CAPTURE {
-        if connection.watch().must_stop() {
-            return Err(Error::interrupted());
-        }
-        if started.elapsed() > LEVEL_TIMEOUT {
-            return Err(rejected(format!(
-                "capturing changes needs format level {}: first run all members with this \
-                 version, and without --format-level-max",
-                FormatLevel::CHANGE_CAPTURE
-            )));
-        }
-        std::thread::sleep(LEVEL_POLL_INTERVAL);
+    // An older leader would write without capturing.
+    if connection.environment().format_level() < FormatLevel::CHANGE_CAPTURE {
+        return Err(rejected(format!(
+            "capturing changes needs format level {}: first run all members with this version, \
+             and without --format-level-max",
+            FormatLevel::CHANGE_CAPTURE
+        )));
     }
     Ok(())
 }

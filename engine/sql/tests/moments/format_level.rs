@@ -7,17 +7,32 @@ use ringlite_raft::{
 
 use super::Input;
 use super::test_node::{TestNode, receive};
-use ringlite_replica::request::{MemberRequest, Reply, Request, SessionId};
-use ringlite_replica::{ClusterSettings, Guidance, ShardPlace};
+use ringlite_replica::request::{MemberRequest, Reply, Request, RequestId, SessionId};
+use ringlite_replica::{ClusterSettings, Config, Error, Guidance, ShardPlace};
 
 const FIRST: FormatLevel = FormatLevel(0);
 const NEWEST: FormatLevel = FormatLevel::NEWEST;
+const SECOND_SHARD: ShardPlace = ShardPlace {
+    number: 1,
+    count: 2,
+};
 
 fn connected(peer: u64, format_level_max: FormatLevel) -> Input {
     Input::PeerConnected {
         peer: NodeId(peer),
         format_level_max,
     }
+}
+
+/// The first shard's report that it has this level.
+fn guided_to(node: &TestNode, format_level: FormatLevel) -> Input {
+    Input::Guided(Guidance {
+        members: node.replica().members(),
+        leader: Some(NodeId(1)),
+        leader_has_priority: false,
+        is_removed: false,
+        format_level,
+    })
 }
 
 /// The level after these inputs and a tick.
@@ -112,21 +127,11 @@ fn a_joined_node_blocks_the_level_until_it_connects_and_a_reserved_place_does_no
 
 #[test]
 fn another_shard_waits_for_the_first_one() {
-    let place = ShardPlace {
-        number: 1,
-        count: 2,
-    };
-    let (mut node, _) = TestNode::leading(|config| config.shard = place);
+    let (mut node, _) = TestNode::leading(|config| config.shard = SECOND_SHARD);
     let reported = [connected(2, NEWEST), connected(3, NEWEST)];
     assert_eq!(level_after(&mut node, reported), FIRST);
-    let guidance = Guidance {
-        members: node.replica().members(),
-        leader: Some(NodeId(1)),
-        leader_has_priority: false,
-        is_removed: false,
-        format_level: NEWEST,
-    };
-    assert_eq!(level_after(&mut node, [Input::Guided(guidance)]), NEWEST);
+    let guided = guided_to(&node, NEWEST);
+    assert_eq!(level_after(&mut node, [guided]), NEWEST);
 }
 
 fn configure(node: &mut TestNode, options: ClusterSettings) -> Result<Reply, String> {
@@ -195,4 +200,77 @@ fn below_level_4_a_leader_without_options_keeps_the_voters_that_it_finds() {
     assert!(node.replica().serves_at().1);
     let members = node.replica().members();
     assert!(members.iter().all(|it| it.role == MemberRole::Voter));
+}
+
+/// The leader of a new log, which waits 100 ticks for the level, and a request to it.
+fn new_leader(change: impl FnOnce(&mut Config)) -> (TestNode, RequestId) {
+    let mut node = TestNode::new(|config| {
+        config.level_wait_ticks = 100;
+        change(config);
+    });
+    node.handle_inputs([connected(2, NEWEST)]);
+    // The time without a leader does not count.
+    node.handle_inputs((0..100).map(|_| Input::Tick));
+    node.win();
+    let (database, create) = ("app".to_owned(), true);
+    let (id, input) = node.new_request(SessionId(1), Request::Open { database, create });
+    node.handle_inputs([input]);
+    (node, id)
+}
+
+/// The level once the request has succeeded; `None` while it waits.
+fn level_of_reply(node: &mut TestNode, request: RequestId) -> Option<FormatLevel> {
+    node.commit_all();
+    node.confirm();
+    node.replies.remove(&request)?.unwrap();
+    Some(node.replica().format_level())
+}
+
+#[test]
+fn a_leader_raises_the_level_without_waiting_for_a_tick() {
+    let mut node = TestNode::new(|_| ());
+    node.handle_inputs([connected(2, NEWEST), connected(3, NEWEST)]);
+    node.win();
+    assert_eq!(node.replica().format_level(), NEWEST);
+}
+
+#[test]
+fn a_request_to_a_new_log_waits_until_the_last_member_has_connected() {
+    for level in [NEWEST, FormatLevel::SETTINGS, FIRST] {
+        let (mut node, request) = new_leader(|_| ());
+        node.wait(3);
+        assert_eq!(level_of_reply(&mut node, request), None);
+        node.handle_inputs([connected(3, level), Input::Tick]);
+        assert_eq!(level_of_reply(&mut node, request), Some(level));
+    }
+}
+
+#[test]
+fn a_member_that_never_connects_delays_a_new_log_only_for_a_while() {
+    let (mut node, request) = new_leader(|_| ());
+    node.wait(100);
+    assert_eq!(level_of_reply(&mut node, request), Some(FIRST));
+}
+
+#[test]
+fn a_new_log_that_cannot_have_a_higher_level_delays_no_request() {
+    let (mut node, request) = new_leader(|config| config.raft.format_level_max = FIRST);
+    assert_eq!(level_of_reply(&mut node, request), Some(FIRST));
+}
+
+#[test]
+fn a_request_that_waits_for_the_level_is_rejected_when_the_leader_steps_down() {
+    let (mut node, request) = new_leader(|_| ());
+    node.handle_inputs([node.deposed()]);
+    assert!(matches!(node.reply(request), Err(Error::NotLeader { .. })));
+}
+
+#[test]
+fn a_request_to_the_new_log_of_another_shard_waits_for_the_first_shard() {
+    let (mut node, request) = new_leader(|config| config.shard = SECOND_SHARD);
+    node.handle_inputs([connected(3, NEWEST), Input::Tick]);
+    assert_eq!(level_of_reply(&mut node, request), None);
+    let guided = guided_to(&node, NEWEST);
+    node.handle_inputs([guided, Input::Tick]);
+    assert_eq!(level_of_reply(&mut node, request), Some(NEWEST));
 }

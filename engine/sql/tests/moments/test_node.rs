@@ -744,7 +744,11 @@ pub(super) fn node_1() -> Config {
     raft.election_timeout_ticks_min = 10;
     raft.election_timeout_ticks_max = 20;
     raft.heartbeat_ticks = 2;
-    Config::new(raft, members)
+    Config {
+        // The other members connect only in the tests that need a higher format level.
+        level_wait_ticks: 0,
+        ..Config::new(raft, members)
+    }
 }
 
 pub(super) fn sql_request(sql: &str) -> Request {

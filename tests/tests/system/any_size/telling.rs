@@ -177,13 +177,8 @@ fn a_thread_of_the_program_commits_any_size_and_it_is_there_after_a_restart() {
     let start = || ringlite::Node::builder(directory.path()).start().unwrap();
     let node = start();
     let database = node.database("app").unwrap();
-    wait_until("a commit", || {
-        let sql = format!("CREATE TABLE t (data); {}", fill("t", 70));
-        // Until its first tick a new node is at the lowest level.
-        database
-            .write(|tx| tx.execute_batch(&sql))
-            .map_err(|error| error.to_string())
-    });
+    let sql = format!("CREATE TABLE t (data); {}", fill("t", 70));
+    database.write(|tx| tx.execute_batch(&sql)).unwrap();
     drop(database);
     node.stop().unwrap();
     let node = start();

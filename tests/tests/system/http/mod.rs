@@ -7,6 +7,7 @@ mod hrana;
 mod hrana_round_trips;
 mod idempotency;
 mod migrations;
+mod new_cluster;
 mod placement;
 mod queues;
 mod reads;

@@ -42,7 +42,7 @@ use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{Attempt, Attempts, CommitsNothing, Forwardable, HasPosition};
-use super::requests::{DEFAULT_DATABASE, RequestContext, route};
+use super::requests::{DEFAULT_DATABASE, RequestContext, format_level, route};
 use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
 
@@ -125,7 +125,7 @@ async fn try_serve(
     if !is_large && commits_nothing(&parsed) {
         request.parts.extensions.insert(CommitsNothing);
     }
-    if !is_large && may_lose_pragma(http, database, &parsed).await? {
+    if !is_large && may_lose_pragma(http, context, database, &parsed).await? {
         return Err(Problem::pragma_needs_level());
     }
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
@@ -212,15 +212,18 @@ async fn stateless(
     if context.tag.is_some() || !found.as_ref().is_some_and(Stateless::needs_new_leader) {
         return Ok(found);
     }
-    match http.format_level(database).await {
-        None if has_key => Err(Error::NotLeader { leader: None }.into()),
-        level => Ok(found.filter(|_| level >= Some(FormatLevel::UNATTENDED))),
-    }
+    let level = format_level(http, context, database).await?;
+    Ok(found.filter(|_| level >= FormatLevel::UNATTENDED))
 }
 
 /// Whether a request has only a `PRAGMA foreign_keys = OFF`, and would go to a leader that may be
 /// too old to leave a mark for it or to reject it.
-async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> Result<bool, Error> {
+async fn may_lose_pragma(
+    http: &Http,
+    context: &RequestContext,
+    database: &str,
+    parsed: &Parsed,
+) -> Result<bool, Error> {
     let [Request::Execute(only) | Request::Sequence(only), rest @ ..] = &parsed.requests[..] else {
         return Ok(false);
     };
@@ -231,8 +234,7 @@ async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> Result
     if !is_lone || http.router.shard(database).is_some_and(is_leader) {
         return Ok(false);
     }
-    let level = http.format_level(database).await;
-    Ok(level.ok_or(Error::NotLeader { leader: None })? < FormatLevel::UNATTENDED)
+    Ok(format_level(http, context, database).await? < FormatLevel::UNATTENDED)
 }
 
 /// A request with a valid body.

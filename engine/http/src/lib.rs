@@ -111,7 +111,6 @@ use ringlite_api::Node;
 use ringlite_node::server::logins::{Logins, Passwords};
 use ringlite_node::shard::Shard;
 use ringlite_node::startup::NodeHandle;
-use ringlite_raft::FormatLevel;
 use ringlite_replica::BusyReason;
 use ringlite_runtime::executor::{self, Spin};
 use ringlite_session::{BatchAdmission, BatchRunner, Router};
@@ -202,11 +201,6 @@ impl Http {
     fn thread(&self) -> &ThreadState {
         let state = self.thread.as_ref();
         state.expect("this endpoint is served on the HTTP thread")
-    }
-
-    /// The format level of a database's shard, if it is known.
-    async fn format_level(&self, database: &str) -> Option<FormatLevel> {
-        self.node.shards.of(database)?.format_level().await
     }
 
     /// Serves the connections that move to this executor, until no more can come.

@@ -29,7 +29,9 @@ use rusqlite::ffi;
 
 use super::relay::Forwardable;
 use super::request_body::UNCOPIED_BYTES_MAX;
-use super::requests::{POLL_INTERVAL, RequestContext, database_of, error_response, json_response};
+use super::requests::{
+    POLL_INTERVAL, RequestContext, database_of, error_response, format_level, json_response,
+};
 use super::responses::{Response, plain};
 use super::statements::{NO_STATEMENTS, Parsed};
 use super::{Http, merging, queries};
@@ -44,8 +46,6 @@ const WRITE_BYTES: usize = 512;
 const UNREPORTED_MAX: usize = 4_096;
 /// A stopping node gives up when no queued write has completed for this long.
 const DRAIN_STALL_MAX: Duration = Duration::from_secs(20);
-/// How long a write with an idempotency key waits for the commit of a higher format level.
-const LEVEL_COMMIT_TIME_MAX: Duration = Duration::from_secs(5);
 const STOPPING: &str = "the node is stopping, and the write was not executed: use another node";
 /// Parameters that affect only the response to the client.
 const RESPONSE_PARAMETERS: [&str; 10] = [
@@ -184,7 +184,7 @@ async fn admit(
     let is_text = queries::is_text(&request);
     let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
     if idempotency_key.is_some() {
-        check_keys_are_supported(http, database_of(parameters)).await?;
+        check_keys_are_supported(http, context).await?;
     }
     Ok(Queued {
         principal: context.principal.clone(),
@@ -209,21 +209,19 @@ async fn admit(
 
 /// The leader's rejection of an idempotency key would come after the response, and lose the write.
 /// A level that allows keys must therefore be committed.
-async fn check_keys_are_supported(http: &Http, database: &str) -> Result<(), Response> {
-    let deadline = Instant::now() + LEVEL_COMMIT_TIME_MAX;
+async fn check_keys_are_supported(http: &Http, context: &RequestContext) -> Result<(), Response> {
+    let (database, started) = (database_of(&context.parameters), Instant::now());
     while !(http.router.shard(database)).is_some_and(|shard| shard.records_write_ids()) {
-        match http.format_level(database).await {
-            None => return Err(error_response(&Error::NotLeader { leader: None })),
-            Some(level) if level < FormatLevel::WRITE_IDS => {
-                let reason = "Idempotency-Key with queue needs a cluster at format level 6: \
-                              upgrade all members, or omit the header";
-                return Err(plain(StatusCode::BAD_REQUEST, reason));
-            }
-            Some(_) if Instant::now() > deadline => {
-                return Err(error_response(&Error::busy(BusyReason::FormatLevelRising)));
-            }
-            Some(_) => executor::sleep(POLL_INTERVAL).await,
+        let level = format_level(http, context, database).await;
+        if level.map_err(|error| error_response(&error))? < FormatLevel::WRITE_IDS {
+            let reason = "Idempotency-Key with queue needs a cluster at format level 6: upgrade \
+                          all members, or omit the header";
+            return Err(plain(StatusCode::BAD_REQUEST, reason));
         }
+        if started.elapsed() >= context.parameters.timeout() {
+            return Err(error_response(&Error::busy(BusyReason::FormatLevelRising)));
+        }
+        executor::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

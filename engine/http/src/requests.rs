@@ -3,11 +3,12 @@
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
 use ringlite_protocol::Principal;
+use ringlite_raft::FormatLevel;
 use ringlite_replica::request::{Account, WriteTag};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_runtime::executor;
@@ -63,6 +64,26 @@ impl RequestContext {
             let who = format!("{} from {}", users.name(self.account), self.address);
             http.logins.denials.record(&who, &error.to_string());
         }
+    }
+}
+
+/// The format level of a database's shard. A node that is starting waits for it, as for a leader.
+pub(super) async fn format_level(
+    http: &Http,
+    context: &RequestContext,
+    database: &str,
+) -> Result<FormatLevel, Error> {
+    let started = Instant::now();
+    loop {
+        if let Some(shard) = http.node.shards.of(database)
+            && let Some(level) = shard.format_level().await
+        {
+            return Ok(level);
+        }
+        if started.elapsed() >= context.parameters.timeout() || http.node.has_stopped() {
+            return Err(Error::NotLeader { leader: None });
+        }
+        executor::sleep(POLL_INTERVAL).await;
     }
 }
 

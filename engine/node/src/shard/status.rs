@@ -13,8 +13,6 @@ use ringlite_sql::memory::{self, Consumer};
 /// How long the other shards may take to adopt a membership change.
 const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
 const ALIGN_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a request waits for the first format level of a log.
-const LEVEL_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl ShardHandle {
     /// The status without the names of the databases; `None` if the shard is not running.
@@ -22,18 +20,13 @@ impl ShardHandle {
         query(&self.commands, ShardCommand::Summary).await.ok()
     }
 
-    /// The format level that the shard has reached, or `None` if that is unknown or the shard is
-    /// not running. This waits for it if the cluster is new, or this node has just joined.
+    /// The format level that the shard has reached. `None` if the shard is not running, or does not
+    /// know the level yet because the cluster is new or this node has just joined.
     pub async fn format_level(&self) -> Option<ringlite_raft::FormatLevel> {
-        let deadline = Instant::now() + LEVEL_TIME_MAX;
-        while Instant::now() < deadline {
-            let levels = query(&self.commands, ShardCommand::FormatLevels).await;
-            match levels.ok()? {
-                levels if levels.is_pending => executor::sleep(super::TICK).await,
-                levels => return Some(levels.reached),
-            }
-        }
-        None
+        let levels = query(&self.commands, ShardCommand::FormatLevels)
+            .await
+            .ok()?;
+        (!levels.is_pending).then_some(levels.reached)
     }
 }
 

@@ -10,15 +10,9 @@ use serde_json::{Value, json};
 
 use super::{PROGRAM, ask_with};
 
-/// Repeats a request only while there is no leader, and checks that it succeeds.
+/// Checks that a request succeeds at its first attempt.
 fn send(address: &str, path: &str, headers: &str, body: &Value) {
-    let answer = wait_until("a leader", || {
-        let answer = ask_with(address, "POST", path, headers, &body.to_string());
-        match answer.status {
-            503 => Err(answer.text().to_owned()),
-            _ => Ok(answer),
-        }
-    });
+    let answer = ask_with(address, "POST", path, headers, &body.to_string());
     let has_failed = answer.status != 200 || answer.text().contains("\"error\"");
     assert!(!has_failed, "{body}: {}", answer.text());
 }
@@ -27,6 +21,12 @@ fn disable_foreign_keys(address: &str) {
     let execute = json!({"type": "execute", "stmt": {"sql": "PRAGMA foreign_keys = OFF"}});
     let body = json!({"requests": [execute, {"type": "close"}]});
     send(address, "/v2/pipeline", "", &body);
+}
+
+fn run_hrana_with_a_key(address: &str) {
+    let execute = json!({"type": "execute", "stmt": {"sql": "CREATE TABLE u (a)"}});
+    let body = json!({"requests": [execute, {"type": "close"}]});
+    send(address, "/v2/pipeline", "Idempotency-Key: b\r\n", &body);
 }
 
 fn capture_changes(address: &str) {
@@ -52,8 +52,14 @@ fn requests_that_need_a_format_level_succeed_from_the_start() {
         wait_until("a listener", || {
             TcpStream::connect(address).map_err(|error| error.to_string())
         });
+        let requests = [
+            disable_foreign_keys,
+            run_hrana_with_a_key,
+            capture_changes,
+            queue_with_a_key,
+        ];
         thread::scope(|scope| {
-            for request in [disable_foreign_keys, capture_changes, queue_with_a_key] {
+            for request in requests {
                 scope.spawn(move || request(address));
             }
         });

@@ -41,6 +41,13 @@ pub struct Owner<'a> {
 }
 
 impl Owner<'_> {
+    fn listed_members(&self) -> Vec<KnownMember> {
+        let members = self.cluster.iter();
+        members
+            .map(|at| unformed_member(at.id, &at.address))
+            .collect()
+    }
+
     fn joins(&self) -> bool {
         self.cluster.is_empty() && self.bootstrap_address.is_none()
     }
@@ -85,6 +92,7 @@ impl DataDirectory {
                     identity.shards = 0;
                 }
                 adopt_recovered(root, &mut identity, owner)?;
+                adopt_corrected_members(&mut identity, owner);
                 if let Some(claim) = identity.pending_claim() {
                     identity = set_aside_and_rejoin(root, &identity, claim, owner)?;
                 } else {
@@ -423,6 +431,20 @@ fn adopt_recovered(
     identity.save(root)
 }
 
+/// Lets a node that still waits for its bootstrap take another list of members. It has never voted.
+/// It keeps its incarnation, with which the others may have formed their cluster already.
+fn adopt_corrected_members(identity: &mut Identity, owner: &Owner<'_>) {
+    let is_waiting = identity.cluster.is_none()
+        && identity.members.len() > 1
+        && identity.pending_recovery.is_none()
+        && !identity.joins
+        && !owner.is_managed;
+    // With a list of only itself, it would silently start a second cluster.
+    if is_waiting && owner.cluster.len() > 1 {
+        identity.members = owner.listed_members();
+    }
+}
+
 fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result<(), StorageError> {
     let other = |found: String, wanted: String| StorageError::OtherNode {
         path: root.to_owned(),
@@ -540,21 +562,21 @@ fn set_aside_and_rejoin(
     Ok(identity)
 }
 
-fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError> {
-    let incarnation = new_incarnation(root)?;
-    let joins = owner.joins();
-    let member = |id: NodeId, address: &str| KnownMember {
+fn unformed_member(id: NodeId, address: &str) -> KnownMember {
+    KnownMember {
         id: id.0,
         address: address.to_owned(),
         incarnation: 0,
-    };
+    }
+}
+
+fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError> {
+    let incarnation = new_incarnation(root)?;
+    let joins = owner.joins();
     let node = owner.node.unwrap_or(NodeId(u64::from(!joins)));
     let members = match owner.bootstrap_address {
-        Some(address) if owner.cluster.is_empty() => vec![member(node, address)],
-        _ => {
-            let members = owner.cluster.iter();
-            members.map(|at| member(at.id, &at.address)).collect()
-        }
+        Some(address) if owner.cluster.is_empty() => vec![unformed_member(node, address)],
+        _ => owner.listed_members(),
     };
     let mut identity = Identity::new(node, incarnation, members);
     identity.joins = joins;

@@ -12,6 +12,7 @@ use ringlite::wire::Role;
 use ringlite::{Client, Value};
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::machine;
+use ringlite_tests::nodes::Nodes;
 use ringlite_tests::process::{self, Finished};
 use ringlite_tests::{scene, segments};
 use rustix::process::Signal;
@@ -125,6 +126,30 @@ fn a_directory_of_somebody_else_is_refused() {
     cluster.start_node(1).unwrap();
     let mut client = scene::open(&mut cluster, DATABASE);
     assert_eq!(scene::integer(&mut client, "SELECT count(*) FROM t"), 0);
+}
+
+#[test]
+fn a_wrong_list_of_members_can_be_corrected_until_the_node_has_bootstrapped() {
+    let directory = directory();
+    let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
+    let numbers = [(); 3].map(|()| nodes.add(str::to_owned));
+    let members = (1..).zip(nodes.all_addresses());
+    let right = Vec::from_iter(members.map(|(id, address)| format!("{id}={address}"))).join(",");
+    let wrong = format!("{right},4={}", free_address());
+    let start = |nodes: &mut Nodes, number: usize, members: &str| {
+        nodes.set_arguments(&["--id", &(number + 1).to_string(), "--cluster", members]);
+        nodes.restart(number);
+    };
+    for (number, members) in numbers.into_iter().zip([&right, &right, &wrong]) {
+        start(&mut nodes, number, members);
+    }
+    // The first two bootstrap the cluster, while the last waits for node 4.
+    let mut client = nodes.leader();
+    client.open(DATABASE).unwrap();
+    client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    nodes.stop(2);
+    start(&mut nodes, 2, &right);
+    nodes.assert_identical(DATABASE);
 }
 
 #[test]

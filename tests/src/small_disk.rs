@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use tempfile::TempDir;
 
 use crate::machine;
 
@@ -135,6 +136,21 @@ impl SmallDisk {
             file => file.inspect(|file| self.extend(file, free_bytes)),
         };
         file.unwrap()
+    }
+
+    /// Takes all free inodes of a tmpfs, until the returned directory is dropped.
+    ///
+    /// # Panics
+    /// If it is another file system.
+    pub fn use_up_inodes(&self) -> TempDir {
+        let mut command = Command::new("mount");
+        command.args(["-o", "remount,nr_inodes=1000"]).arg(&self.0);
+        assert!(command.status().unwrap().success());
+        let directory = tempfile::tempdir_in(&self.0).unwrap();
+        let mut paths = (0..).map(|number| directory.path().join(number.to_string()));
+        let error = paths.find_map(|path| File::create(path).err());
+        assert_eq!(error.map(|it| it.kind()), Some(ErrorKind::StorageFull));
+        directory
     }
 
     /// Makes a file from [`fill`](Self::fill) take the space that has become free.

@@ -17,6 +17,8 @@ pub struct Disk {
     pub free_bytes: u64,
     /// The free space, including what is reserved for root.
     pub unused_bytes: u64,
+    /// How many more files it can hold; `u64::MAX` if it has no fixed number of inodes.
+    pub free_inodes: u64,
 }
 
 impl Disk {
@@ -56,6 +58,10 @@ impl Disk {
             bytes: bytes_of(found.f_blocks as u64),
             free_bytes: bytes_of(found.f_bavail as u64).saturating_sub(uncounted_bytes),
             unused_bytes: bytes_of(found.f_bfree as u64).saturating_sub(uncounted_bytes),
+            free_inodes: match found.f_files {
+                0 => u64::MAX,
+                _ => found.f_ffree as u64,
+            },
         }
     }
 }

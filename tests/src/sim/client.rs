@@ -3,6 +3,7 @@
 use ringlite::{Error, Result};
 use ringlite_raft::NodeId;
 use ringlite_replica::request::{Reply, Request, RequestId, SessionId};
+use rusqlite::ffi;
 
 use super::operation::{FLEETING, Operation, Progress, RESTORED, Role};
 use super::oracle::Oracle;
@@ -195,6 +196,8 @@ impl Client {
                 Err(
                     Error::NotLeader { .. } | Error::Busy { .. } | Error::Stopped | Error::Removed,
                 ) => self.leave(),
+                // The leader has no space to create it at the moment.
+                Err(error) if error.code() == ffi::SQLITE_FULL => self.leave(),
                 // Another client has dropped it, or restores, before this one was told that it is
                 // open.
                 Err(Error::DatabaseGone { .. })

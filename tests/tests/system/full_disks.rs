@@ -232,6 +232,50 @@ fn a_member_without_space_for_a_new_database_waits_and_can_restart() {
     site.nodes.assert_identical("tenant-99");
 }
 
+/// Three nodes, and the number of their leader.
+fn start_on_tmpfs() -> (Site, usize) {
+    let site = Site::start_on(3, &[], |directory, node| {
+        SmallDisk::for_node_with(directory, node, DISK_BYTES, FileSystem::Memory)
+    });
+    site.nodes.assert_identical(DATABASE);
+    let leader = site.nodes.at(site.nodes.leader().address());
+    (site, leader)
+}
+
+fn use_up_inodes(site: &Site, node: usize) -> TempDir {
+    let files = site.disks[node].use_up_inodes();
+    wait_until("a warning", || match site.nodes.words(node) {
+        log if log.contains("out of inodes") => Ok(()),
+        log => Err(log),
+    });
+    files
+}
+
+#[test]
+fn a_leader_without_inodes_rejects_a_new_database() {
+    let (site, leader) = start_on_tmpfs();
+    let files = use_up_inodes(&site, leader);
+    let error = site.nodes.leader().open("other").unwrap_err();
+    assert!(
+        matches!(error, ClientError::Failure { code: FULL, .. }),
+        "{error}"
+    );
+    site.write(OVERWRITE);
+    drop(files);
+    site.wait_for_warnings(<[String]>::is_empty);
+    site.nodes.leader().open("other").unwrap();
+}
+
+#[test]
+fn a_follower_without_inodes_waits_for_them() {
+    let (site, leader) = start_on_tmpfs();
+    let files = use_up_inodes(&site, (leader + 1) % 3);
+    site.nodes.leader().open("other").unwrap();
+    wait_for_impairment(&site);
+    drop(files);
+    site.nodes.assert_identical("other");
+}
+
 #[test]
 fn a_member_with_a_memory_setting_keeps_in_memory_what_it_cannot_spill() {
     let site = Site::start_with(3, &["--memory", "48MiB"]);

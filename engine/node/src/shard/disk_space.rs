@@ -16,10 +16,13 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The free space that is required for each new database. Its files take up to 68 KiB, and other
 /// writes may take space before the next measurement.
 const NEW_DATABASE_BYTES: u64 = 256 << 10;
+/// The same for inodes, of which it takes up to three.
+const NEW_DATABASE_INODES: u64 = 8;
 
 /// Monitors a shard's disk, and remembers its last reports so that only changes are logged.
 pub(super) struct DiskMonitor {
     is_nearly_full: Cell<bool>,
+    lacks_inodes: Cell<bool>,
     hangs: Cell<bool>,
     slow_episodes: Cell<u64>,
     /// The leader's limit on writes, because a disk is full here or elsewhere.
@@ -41,6 +44,7 @@ impl DiskMonitor {
     ) -> Self {
         Self {
             is_nearly_full: Cell::new(false),
+            lacks_inodes: Cell::new(false),
             hangs: Cell::new(false),
             slow_episodes: Cell::new(0),
             limit: RefCell::default(),
@@ -77,7 +81,11 @@ impl DiskMonitor {
             false => DiskSpace::Free(free_bytes - reserve_bytes),
         };
         self.replica.step(Input::DiskSpace(space));
-        (self.replica).step(Input::SpaceForDatabases(free_bytes / NEW_DATABASE_BYTES));
+        let by_inodes = disk.free_inodes / NEW_DATABASE_INODES;
+        let databases = (free_bytes / NEW_DATABASE_BYTES).min(by_inodes);
+        self.replica.step(Input::SpaceForDatabases(databases));
+        // A full XFS has no inodes either, since it allocates them on demand.
+        self.report_inodes(by_inodes == 0 && !is_full);
         self.log
             .set_budget(space.log_budget_bytes(self.place.count));
         self.is_nearly_full.set(is_full);
@@ -99,6 +107,20 @@ impl DiskMonitor {
         if !is_full {
             info!("the disk has enough free space again");
         }
+    }
+
+    fn report_inodes(&self, are_used_up: bool) {
+        if self.lacks_inodes.replace(are_used_up) == are_used_up || !self.place.is_first() {
+            return;
+        }
+        let warning = are_used_up.then(|| {
+            format!(
+                "the disk of node {} is out of inodes, so the node cannot create databases or \
+                 temporary files: delete other files",
+                self.node
+            )
+        });
+        self.shards.set_warnings("inodes", Vec::from_iter(warning));
     }
 
     fn report_slow_disk(&self) {

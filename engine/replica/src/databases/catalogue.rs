@@ -445,13 +445,18 @@ impl Catalogue {
 
     /// The number of databases, including those that uncommitted acts create.
     pub(super) fn len(&self) -> usize {
+        self.by_id.len() + self.pending_creations()
+    }
+
+    /// The number of databases that uncommitted acts add.
+    pub(crate) fn pending_creations(&self) -> usize {
         let makes = |(_, act): &&(_, DatabaseAct)| {
             matches!(
                 act,
                 DatabaseAct::Create { .. } | DatabaseAct::FinishRestore { replaces: None, .. }
             )
         };
-        self.by_id.len() + self.pending.iter().filter(makes).count()
+        self.pending.iter().filter(makes).count()
     }
 
     /// Whether the database exists, and no entry in the log drops or replaces it.

@@ -341,9 +341,10 @@ impl Databases {
             let with_wals = self.catalogue.active().chain(self.catalogue.queued());
             with_wals.map(|(_, state)| state)
         };
-        let is_blocked = !context.disk_space.is_free()
-            && (context.waits_for_space()
-                || states().any(|state| state.file.held_by == Some(Obstacle::FullDisk)));
+        // A disk with free space may lack the inodes for a database.
+        let is_blocked = context.waits_for_space()
+            || !context.disk_space.is_free()
+                && states().any(|state| state.file.held_by == Some(Obstacle::FullDisk));
         self.pacing.bytes_held_by_disk = is_blocked.then(|| {
             let dirty = states().filter(|state| !state.file.is_clean());
             let sizes = dirty.map(|state| state.excess_bytes() + WAL_INDEX_BYTES_MIN);

@@ -133,8 +133,8 @@ impl Members {
         }
     }
 
-    /// Checks that a database may be created.
-    pub(crate) fn check_creation(&self, context: &Context) -> Result<(), Error> {
+    /// Checks that a database may be created, besides those whose creation is `pending`.
+    pub(crate) fn check_creation(&self, context: &Context, pending: usize) -> Result<(), Error> {
         self.recovered.check_not_superseded(context)?;
         // A new leader has set no limit yet, but could not write the database's files.
         let own = (!context.disk_space.is_free()).then(|| WriteLimit {
@@ -143,7 +143,15 @@ impl Members {
             transaction_bytes_max: 0,
         });
         let limit = self.disks.limit.as_ref().or(own.as_ref());
-        limit.map_or(Ok(()), |limit| Err(disk_full(limit.reason())))
+        match limit {
+            Some(limit) => Err(disk_full(limit.reason())),
+            None if context.space_for_databases <= pending as u64 => Err(disk_full(format!(
+                "the disk of node {} has no space or no inodes for a new database: delete other \
+                 files, or drop a database",
+                context.raft.id().0
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// The voter to which this leader should transfer leadership, if its own disk is nearly full

@@ -79,7 +79,7 @@ impl Replica {
         self.databases
             .catalogue
             .check_is_free(&self.context, name)?;
-        self.members.check_creation(&self.context)?;
+        self.check_creation()?;
         let name = name.to_owned();
         self.propose_and_answer(id, DatabaseAct::Create { name, page_size });
         Ok(())

@@ -59,7 +59,8 @@ impl Replica {
     pub(super) fn disk_measured(&mut self, measured: DiskSpace) {
         let space = self.databases.usable_space(&self.context, measured);
         self.databases.watch_full_disk(&self.context);
-        let is_exhausted = !space.is_free() && self.databases.is_memory_exhausted(&self.context);
+        let is_blocked = !space.is_free() || self.context.waits_for_space();
+        let is_exhausted = is_blocked && self.databases.is_memory_exhausted(&self.context);
         self.context.disk_measured(match is_exhausted {
             true => DiskSpace::Exhausted,
             false => space,

@@ -78,6 +78,11 @@ impl Replica {
         }
     }
 
+    pub(super) fn check_creation(&self) -> Result<(), Error> {
+        let pending = self.databases.catalogue.pending_creations();
+        self.members.check_creation(&self.context, pending)
+    }
+
     fn open(&mut self, id: RequestId, options: SessionOptions, name: String, create: bool) {
         if self.clients.is_open(id.session) {
             self.reject(id, Error::AlreadyOpen);
@@ -94,7 +99,7 @@ impl Replica {
             .databases
             .catalogue
             .check_one_more(&self.context)
-            .and_then(|()| self.members.check_creation(&self.context))
+            .and_then(|()| self.check_creation())
         {
             self.respond(id, Err(error), Until::AllOfTheLog);
         } else {

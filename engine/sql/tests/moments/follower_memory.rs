@@ -210,6 +210,28 @@ fn a_follower_with_a_quota_is_exhausted_at_the_limit_of_its_memory() {
     assert!(pair.has_reported(FREE));
 }
 
+/// The entries after the creation wait in its memory, although its disk has free space.
+#[test]
+fn a_follower_without_inodes_is_exhausted_at_the_limit_of_its_memory() {
+    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+        limit_wal(config);
+        config.shared_wal_bytes = Some(50_000);
+    });
+    let measured = || [Input::DiskSpace(FREE), Input::SpaceForDatabases(0)];
+    pair.follower.handle_inputs(measured());
+    pair.leader.open_database(2, "other");
+    for _ in 0..10 {
+        pair.write("INSERT INTO t (data) VALUES (randomblob(50000))");
+        pair.commit();
+        pair.wait(1);
+        pair.follower.handle_inputs(measured());
+    }
+    assert!(pair.has_reported(DiskSpace::Exhausted));
+    pair.wait_on_free_disk(20);
+    assert!(pair.has_reported(FREE));
+    assert!(pair.follower.replica().find_database("other").is_some());
+}
+
 #[test]
 fn a_new_leader_does_not_wait_for_a_blocked_checkpoint() {
     for obstacle in [Obstacle::Readers, Obstacle::Pin, Obstacle::FullDisk] {

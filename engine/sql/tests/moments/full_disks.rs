@@ -5,7 +5,7 @@ use ringlite_raft::{Entry, EntryId, EntryKind, FormatLevel, LogIndex, Message, N
 use super::test_node::{TestNode, receive};
 use super::{INSERT, Input, WHOLE};
 use ringlite_replica::payload::{DatabaseAct, encode_act};
-use ringlite_replica::request::Reply;
+use ringlite_replica::request::{Reply, Request, SessionId};
 use ringlite_replica::{DiskSpace, Error, Guidance, ShardPlace};
 use ringlite_vfs::PageSize;
 
@@ -109,6 +109,23 @@ fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
     node.handle_inputs([Input::Tick]);
     // Node 2, as the other one has not caught up.
     assert!(is_asked_to_campaign(&node));
+}
+
+#[test]
+fn uncommitted_creations_count_against_the_space_for_databases() {
+    let (mut node, _) = TestNode::leading(|_| ());
+    node.handle_inputs([Input::SpaceForDatabases(1)]);
+    let [first, second] = [(2, "a"), (3, "b")].map(|(session, name)| {
+        let (database, create) = (name.to_owned(), true);
+        let (id, input) = node.new_request(SessionId(session), Request::Open { database, create });
+        node.handle_inputs([input]);
+        id
+    });
+    node.commit_all();
+    node.confirm();
+    node.reply(first).unwrap();
+    let error = node.reply(second).unwrap_err().to_string();
+    assert!(error.contains("no inodes for a new database"), "{error}");
 }
 
 /// A new leader that has no space for the database `a`, whose creation is committed.

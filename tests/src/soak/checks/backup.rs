@@ -122,12 +122,18 @@ fn check_moments(
         .iter()
         .filter(|it| it["database"] == outcome.database)
     {
-        for (first, mut at) in periods(range).ok_or(range.to_string())? {
+        let periods = periods(range).ok_or(range.to_string())?;
+        let start = periods[0].0;
+        for (first, last) in periods {
+            let mut at = last;
             while at >= first {
+                // A clock that was behind until a restart looks like downtime in the list, so its
+                // period also spans times before the backup and before the timeline.
+                let has_left_timeline = at < start && start <= last;
                 let states = match candidates(world, outcome.database, at) {
                     Err(_) if may_fail => break,
-                    // A clock that was behind until a restart looks like downtime in the list.
                     Err(error) if at > first && error.contains("the backup starts at") => break,
+                    Err(error) if has_left_timeline && error.contains("did not exist") => break,
                     states => states.map_err(|error| format!("{error}, within {range}"))?,
                 };
                 let states = Vec::from_iter(states.into_iter().flatten());

@@ -28,6 +28,8 @@ const NODES: usize = 3;
 const PROTOCOLS: [Protocol; 3] = [Protocol::Dqlite, Protocol::Hrana, Protocol::Rqlite];
 const CLIENTS_PER_PROTOCOL: usize = 2;
 const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The longest pause between two cancellations while transactions commit.
+const CANCEL_PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Transactions use this many keys at a time, so they often conflict.
 const ACTIVE_KEYS: u64 = 4;
 /// The keys move on after this many appends, so the lists stay short.
@@ -112,14 +114,21 @@ impl Workload {
         }
     }
 
-    /// Cancels whichever transaction holds the write lock, as `ringlite cluster cancel` does.
+    /// Cancels whichever transaction holds the write lock, as `ringlite cluster cancel` does. The
+    /// pauses grow while nothing commits, since on a busy machine they would end every transaction.
     fn cancel(&self, mut random: Rng) {
         let mut at_one_leader = || -> Result<(), ClientError> {
             let mut client = Client::connect(&self.addresses, ClientOptions::default())?;
+            let mut pause_max = CANCEL_PAUSE_MAX;
             while !self.has_ended.load(SeqCst) {
-                thread::sleep(Duration::from_millis(random.u64(..300)));
+                let commits = self.commits_in(0);
+                thread::sleep(pause_max.mul_f64(random.f64()));
                 client.stop_writer(DATABASE)?;
                 self.cancellations.fetch_add(1, SeqCst);
+                pause_max = match self.commits_in(0) == commits {
+                    true => pause_max + CANCEL_PAUSE_MAX,
+                    false => CANCEL_PAUSE_MAX,
+                };
             }
             Ok(())
         };

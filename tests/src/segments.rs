@@ -7,6 +7,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::nodes::wait_until;
+
 const BLOCK_BYTES: usize = 4096;
 const MAGIC: &[u8] = b"RLRECORD";
 const KIND_AT: usize = 10;
@@ -107,6 +109,21 @@ pub fn records(data: &Path) -> Vec<Record> {
     }
     records.sort();
     records
+}
+
+/// Waits until a new single node has introduced itself and raised its format level. Each changes
+/// the configuration. With such a change after a corrupt record, the node waits for other voters.
+///
+/// # Panics
+/// If that does not happen within a minute.
+pub fn wait_for_final_configuration(data: &Path) {
+    wait_until("two configurations in the log", || {
+        let records = records(data);
+        match records.iter().filter(|it| it.is_configuration).count() {
+            count @ ..2 => Err(count.to_string()),
+            _ => Ok(()),
+        }
+    });
 }
 
 /// Flips a bit of a file.

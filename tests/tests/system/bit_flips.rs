@@ -623,10 +623,11 @@ fn beyond_a_minority_nobody_is_elected_and_the_operator_decides() {
 fn a_node_that_is_alone_names_the_file_the_offset_and_the_way_out() {
     let directory = directory();
     let (mut cluster, mut client) = scene::start_with_table(PROGRAM, directory.path(), 1, DATABASE);
+    let data = cluster.data_of(1);
+    segments::wait_for_final_configuration(&data);
     let mut next = 0;
     insert(&mut client, &mut next, 20);
     cluster.kill(1);
-    let data = cluster.data_of(1);
     let records = segments::records(&data);
     let record = &records[records.len() / 2];
     for (field, at) in RECORD_FIELDS.iter().step_by(4).chain(&[("payload", 150)]) {

@@ -380,18 +380,8 @@ fn a_hard_state_with_one_good_copy_is_used_and_with_none_refused() {
 fn a_record_that_was_durable_and_is_damaged_is_named_and_never_cut() {
     let directory = directory();
     let (mut cluster, mut client) = one_node(directory.path());
-    // The node's introduction and the rise of its format level each change the configuration. Were
-    // one behind the damage, the node would not know that it is alone.
     let (data, deadline) = (cluster.data_of(1), Instant::now() + LIMIT);
-    let configurations = || {
-        segments::records(&data)
-            .into_iter()
-            .filter(|it| it.is_configuration)
-    };
-    while configurations().count() < 2 {
-        assert!(Instant::now() < deadline, "it does not introduce itself");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    segments::wait_for_final_configuration(&data);
     insert(&mut client, 0..20);
     // After a rest the node notes that the last record is durable, too.
     while segments::records(&data).last().unwrap().index > segments::durable_mark(&data) {
@@ -446,9 +436,10 @@ fn a_node_that_may_not_be_alone_names_the_damage_too() {
 fn a_torn_tail_is_cut_and_the_node_starts() {
     let directory = directory();
     let (mut cluster, mut client) = one_node(directory.path());
+    let data = cluster.data_of(1);
+    segments::wait_for_final_configuration(&data);
     insert(&mut client, 0..20);
     // Before it notes that the last record is durable, which takes it some 50 ms.
-    let data = cluster.data_of(1);
     let mut rows = 20;
     cluster.kill(1);
     while segments::records(&data).last().unwrap().index <= segments::durable_mark(&data) {

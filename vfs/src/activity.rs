@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::content_digest::ContentDigest;
 use crate::epoch::Epoch;
 use crate::large::{Companion, Progress, Refusal};
+use crate::schema_version::Cookie;
 
 /// The number of pages between two progress reports to a companion: about a millisecond of work.
 const PROGRESS_PAGES: u32 = 256;
@@ -28,6 +29,8 @@ pub(crate) struct Activity {
     pub(crate) sent_up_to: Cell<Option<u32>>,
     /// How the commit of the open transaction changes the content digest.
     pub(crate) digest_change: Cell<ContentDigest>,
+    /// The schema cookie, if the open transaction has written page 1.
+    pub(crate) cookie: Cell<Option<Cookie>>,
 }
 
 impl Activity {

@@ -10,6 +10,7 @@ use crate::large::Staged;
 use crate::lock;
 use crate::page::{Page, PageNumber};
 use crate::patch::Patch;
+use crate::schema_version::Cookie;
 use crate::sync::atomic::Ordering;
 
 /// How long an apply waits for a connection that holds WRITE. On a follower, a connection holds it
@@ -81,6 +82,10 @@ impl Database {
             .ok()
             .and_then(|count| live.max_frame().checked_add(count))
             .ok_or_else(|| self.invalid_pages(0, "exceeds the capacity of the WAL"))?;
+        if let Some(cookie) = new_cookie(staged_frames > 0, &pages, patches) {
+            epoch.schema.announce(cookie, epoch.position(max_frame));
+            epoch.schema.commit(cookie);
+        }
         let numbers = staged.iter().flat_map(Staged::numbers);
         let numbers = numbers.chain(pages.iter().map(|(number, _)| *number));
         let numbers = numbers.chain(patches.iter().map(|(number, _)| *number));
@@ -159,5 +164,19 @@ impl Database {
             page,
             reason,
         }
+    }
+}
+
+/// The schema cookie after a commit, unless that leaves it alone.
+fn new_cookie(
+    has_staged: bool,
+    pages: &[(PageNumber, Page)],
+    patches: &[(PageNumber, Patch)],
+) -> Option<Cookie> {
+    match (pages.first(), patches.first()) {
+        (Some((PageNumber(1), page)), _) => Some(Cookie::of_page_one(page)),
+        _ if has_staged => Some(Cookie::UNKNOWN),
+        (_, Some((PageNumber(1), patch))) => Cookie::of_patch(patch),
+        _ => None,
     }
 }

@@ -49,7 +49,7 @@ impl DatabaseInner {
     pub(crate) fn note_write_released(&self, epoch: &Epoch, activity: &Activity) {
         let (sent_up_to, digest_change) =
             (activity.sent_up_to.take(), activity.digest_change.take());
-        let header = epoch.live.index.live_header();
+        let (header, cookie) = (epoch.live.index.live_header(), activity.cookie.take());
         // Frames above the last committed one were spilled by a transaction that rolled back. They
         // would otherwise stay in memory until a commit of that size overwrites them.
         epoch.frames.truncate(header.max_frame());
@@ -60,6 +60,9 @@ impl DatabaseInner {
         }
         if history.committed != header {
             history.committed = header;
+            if let Some(cookie) = cookie {
+                epoch.schema.commit(cookie);
+            }
             let note = activity.companion.get().and_then(|it| it.note_commit());
             (history.notes).extend(note.map(|note| (header.max_frame(), note)));
             (history.digest_changes).push((header.max_frame(), digest_change));

@@ -153,6 +153,14 @@ pub fn read_position(connection: &Connection, schema: &str) -> Option<WalPositio
     with_handle(connection, schema, MainHandle::snapshot).flatten()
 }
 
+/// Sets the [`read_position`] back to that of the last [`note_schema_checked`], for a connection
+/// whose next user depends on nothing else that it has read.
+///
+/// [`note_schema_checked`]: crate::note_schema_checked
+pub fn forget_reads(connection: &Connection, schema: &str) {
+    with_handle(connection, schema, MainHandle::forget_reads);
+}
+
 /// The snapshot of a connection's open read transaction on one of its schemas; `None` if it has
 /// none. While the transaction is open, no checkpoint passes that snapshot and the WAL is not
 /// restarted.

@@ -3,8 +3,10 @@
 use crate::frames::{FrameStore, Frames};
 use crate::header::IndexHeader;
 use crate::page::PageSize;
+use crate::schema_version::SchemaVersion;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::view::{View, ViewKind};
+use crate::wal_position::WalPosition;
 
 /// The frames, indexes and locks between two rollbacks. Each connection holds the epoch in which it
 /// was opened, so the memory that SQLite has mapped outlives a rollback, and is freed with the last
@@ -19,6 +21,8 @@ pub(crate) struct Epoch {
     pub(crate) committed: View,
     /// The frames.
     pub(crate) frames: FrameStore,
+    /// Where the schema last changed.
+    pub(crate) schema: SchemaVersion,
 }
 
 impl Epoch {
@@ -29,6 +33,7 @@ impl Epoch {
             live: View::new(header),
             committed: View::new(header),
             frames: FrameStore::new(page_size, Frames::empty()),
+            schema: SchemaVersion::new(),
         }
     }
 
@@ -58,6 +63,7 @@ impl Epoch {
                 locks: self.committed.locks.succeed(),
             },
             frames: FrameStore::new(page_size, frames),
+            schema: SchemaVersion::new(),
         }
     }
 
@@ -65,6 +71,12 @@ impl Epoch {
     /// the snapshot.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    /// The position of a frame of the current generation.
+    pub(crate) fn position(&self, frame: u32) -> WalPosition {
+        let generation = self.generation();
+        WalPosition { generation, frame }
     }
 
     /// Removes the checkpointed frames from the WAL, and renumbers the others from 1. The caller

@@ -124,6 +124,7 @@ mod rest;
 mod restart;
 mod rollback;
 mod scan;
+mod schema_version;
 mod scout;
 mod spill;
 mod stable_copy;
@@ -143,8 +144,8 @@ pub use checkpoint::Backfill;
 pub use closed_file::{holds_data, is_companion, page_size_if_new, seems_to_match_checksums};
 pub use commit_note::CommitNote;
 pub use connection::{
-    accompany, held_snapshot, holds_write_lock, is_ended, outdate_snapshot, read_position,
-    schema_database, take_refusal, transaction_is_too_large,
+    accompany, forget_reads, held_snapshot, holds_write_lock, is_ended, outdate_snapshot,
+    read_position, schema_database, take_refusal, transaction_is_too_large,
 };
 pub use content_digest::ContentDigest;
 pub use creation::{
@@ -173,6 +174,7 @@ pub use prune::Retention;
 pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
+pub use schema_version::{note_schema_checked, schema_may_have_changed};
 pub use scout::{ColdRange, Scout};
 pub use stable_copy::StableCopy;
 pub use temporary::{limit_temporary_bytes, temporary_bytes};

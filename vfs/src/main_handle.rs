@@ -37,6 +37,8 @@ pub(crate) struct MainHandle {
     shared: Cell<u8>,
     exclusive: Cell<u8>,
     snapshot: Cell<Option<WalPosition>>,
+    /// The snapshot in which the connection has last checked its cached schema.
+    pub(crate) schema_checked_at: Cell<Option<WalPosition>>,
     /// Whether the open read transaction must not become a write transaction.
     pub(crate) is_outdated: Cell<bool>,
     /// Shared with the WAL handle of the same connection.
@@ -57,6 +59,7 @@ impl MainHandle {
             shared: Cell::new(0),
             exclusive: Cell::new(0),
             snapshot: Cell::new(None),
+            schema_checked_at: Cell::new(None),
             is_outdated: Cell::new(false),
             activity: Rc::default(),
         }
@@ -86,6 +89,23 @@ impl MainHandle {
         match self.shared.get() >> READ_FIRST {
             0 => None,
             _ => self.snapshot.get(),
+        }
+    }
+
+    /// The last commit in its view.
+    fn newest_position(&self) -> WalPosition {
+        self.epoch.position(self.view().index.live_max_frame())
+    }
+
+    /// The snapshot that a read would have now.
+    pub(crate) fn visible_position(&self) -> WalPosition {
+        (self.held_snapshot()).unwrap_or_else(|| self.newest_position())
+    }
+
+    /// Sets its last snapshot back to that of its schema.
+    pub(crate) fn forget_reads(&self) {
+        if self.held_snapshot().is_none() {
+            self.snapshot.set(self.schema_checked_at.get());
         }
     }
 
@@ -236,10 +256,7 @@ impl MainHandle {
             // equal, the header was live throughout, so this is its snapshot. If not, SQLite
             // retries. The WAL cannot restart between reading the two numbers, because a restart
             // needs this slot.
-            self.snapshot.set(Some(WalPosition {
-                generation: self.epoch.generation(),
-                frame: self.view().index.live_max_frame(),
-            }));
+            self.snapshot.set(Some(self.newest_position()));
         }
         ffi::SQLITE_OK
     }

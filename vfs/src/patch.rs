@@ -141,7 +141,8 @@ impl Patch {
             .map(|(offset, bytes)| offset..offset + bytes.len())
     }
 
-    fn ranges(&self) -> impl Iterator<Item = (usize, &[u8])> {
+    /// Its ranges: the offset of each in the page, and its bytes.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut rest = &self.encoded[..];
         std::iter::from_fn(move || take_range(&mut rest))
     }

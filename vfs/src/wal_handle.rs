@@ -15,6 +15,7 @@ use crate::error::{VfsError, is_disk_full};
 use crate::frames::{Elsewhere, FrameFault, Part};
 use crate::large::{LargeCommit, Refusal, Verdict};
 use crate::main_handle::MainHandle;
+use crate::schema_version::Cookie;
 use crate::spill::Spill;
 use crate::unnamed_file::Owner;
 
@@ -50,6 +51,8 @@ pub(crate) struct WalHandle {
     /// The size of the database, set between the writes of the header and the image of a commit's
     /// last frame.
     commits: Cell<Option<u32>>,
+    /// Set between the writes of the header and the image of a frame of page 1.
+    writes_page_one: Cell<bool>,
 }
 
 impl WalHandle {
@@ -61,6 +64,7 @@ impl WalHandle {
             epoch: Arc::clone(&main.epoch),
             activity: Rc::clone(&main.activity),
             commits: Cell::new(None),
+            writes_page_one: Cell::new(false),
         }
     }
 
@@ -138,6 +142,7 @@ impl WalHandle {
                 self.spill_if_too_large(index)?;
                 let page_count = frames.write_header(self.committed(), index, from)?;
                 self.commits.set(page_count);
+                (self.writes_page_one).set(from.starts_with(&1_u32.to_be_bytes()));
                 Ok(())
             }
             Part::Page(index) => {
@@ -146,6 +151,9 @@ impl WalHandle {
                     return Err(Failure::Rejected(Refusal::Stopped));
                 }
                 commits.map_or(Ok(()), |page_count| self.admit_size(index, page_count))?;
+                if self.writes_page_one.take() {
+                    self.announce_page_one(index, from)?;
+                }
                 let slot = frames.write_page(index, from)?;
                 if let Some(slot) = &slot {
                     self.before_spill();
@@ -158,6 +166,15 @@ impl WalHandle {
                 slot.map_or(Ok(()), |_| self.commit(index, page_count))
             }
         }
+    }
+
+    /// SQLite holds page 1 in memory throughout a transaction, and so writes it only to commit.
+    fn announce_page_one(&self, index: usize, page: &[u8]) -> Result<(), Failure> {
+        let frame = u32::try_from(index + 1).map_err(|_| Failure::Broken)?;
+        let cookie = Cookie::of_page_one(page);
+        (self.epoch.schema).announce(cookie, self.epoch.position(frame));
+        self.activity.cookie.set(Some(cookie));
+        Ok(())
     }
 
     /// This is the last moment at which the transaction can wait for the disk, or fail.

@@ -1,0 +1,93 @@
+//! Tracks where in the WAL the schema last changed.
+//!
+//! SQLite checks its cached schema only when a program opens a table. Compiling does not check it,
+//! and neither does a query of a view of constants. With this module a connection finds out, for
+//! the price of an atomic load, when it has to make SQLite check.
+
+use std::ops::Range;
+
+use rusqlite::Connection;
+
+use crate::connection::with_handle;
+use crate::patch::Patch;
+use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::wal_position::WalPosition;
+
+/// The place of the schema cookie in page 1.
+const COOKIE: Range<usize> = 40..44;
+
+/// The schema cookie of a state of the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cookie(u64);
+
+impl Cookie {
+    /// Counts as different from every cookie.
+    pub(crate) const UNKNOWN: Self = Self(u64::MAX);
+
+    pub(crate) fn of_page_one(page: &[u8]) -> Self {
+        Self::at(page, COOKIE.start).unwrap_or(Self::UNKNOWN)
+    }
+
+    /// `None` if the patch leaves it unchanged. Its ranges are whole blocks, so none splits it.
+    pub(crate) fn of_patch(patch: &Patch) -> Option<Self> {
+        let mut ranges = patch.ranges();
+        ranges.find_map(|(offset, bytes)| Self::at(bytes, COOKIE.start.checked_sub(offset)?))
+    }
+
+    fn at(bytes: &[u8], offset: usize) -> Option<Self> {
+        let bytes = bytes.get(offset..offset + COOKIE.len())?.try_into().ok()?;
+        Some(Self(u32::from_be_bytes(bytes).into()))
+    }
+}
+
+/// The schema of an epoch. Only the holder of the write lock changes it.
+pub(crate) struct SchemaVersion {
+    /// That of the last commit.
+    cookie: AtomicU64,
+    /// No snapshot before this position has the newest schema, and every later one has it.
+    changed_at: AtomicU64,
+}
+
+impl SchemaVersion {
+    pub(crate) fn new() -> Self {
+        Self {
+            cookie: AtomicU64::new(Cookie::UNKNOWN.0),
+            changed_at: AtomicU64::new(0),
+        }
+    }
+
+    /// Page 1 is about to get this cookie at `position`. Call it before the commit is visible.
+    pub(crate) fn announce(&self, cookie: Cookie, position: WalPosition) {
+        if cookie == Cookie::UNKNOWN || cookie.0 != self.cookie.load(Ordering::Relaxed) {
+            self.changed_at.fetch_max(order(position), Ordering::SeqCst);
+        }
+    }
+
+    /// The announced page has been committed.
+    pub(crate) fn commit(&self, cookie: Cookie) {
+        self.cookie.store(cookie.0, Ordering::Relaxed);
+    }
+}
+
+/// A number that is ordered as the positions are.
+fn order(position: WalPosition) -> u64 {
+    position.generation << 32 | u64::from(position.frame)
+}
+
+/// Whether a connection would now see another version of one of its schemas than at the last
+/// [`note_schema_checked`]. It errs towards true.
+pub fn schema_may_have_changed(connection: &Connection, schema: &str) -> bool {
+    let may_differ = with_handle(connection, schema, |handle| {
+        let checked = handle.schema_checked_at.get();
+        let changed_at = handle.epoch.schema.changed_at.load(Ordering::SeqCst);
+        checked.map_or(0, order) < changed_at && checked != Some(handle.visible_position())
+    });
+    may_differ.unwrap_or(false)
+}
+
+/// Records that SQLite has compared its cached schema with that of the connection's last snapshot.
+pub fn note_schema_checked(connection: &Connection, schema: &str) {
+    with_handle(connection, schema, |handle| {
+        handle.schema_checked_at.set(handle.snapshot());
+    });
+}

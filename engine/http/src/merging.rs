@@ -5,6 +5,8 @@ use ringlite_replica::request::BatchStatement;
 use ringlite_sql::memory::Reservation;
 use ringlite_syntax::statement_text::looks_like_lone_write;
 
+use super::parameters::Parameters;
+
 /// The limits of a merged request.
 const WRITES_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -22,6 +24,29 @@ pub(super) fn group_size(body_sizes: impl Iterator<Item = usize>) -> usize {
         total <= BODY_BYTES_MAX
     });
     fitting.count().max(1)
+}
+
+/// The query parameter with the positions at which the writes of a merged request start. Each
+/// starts as a new session, so that none sees the counts of another.
+const STARTS: &str = "merged_at";
+
+/// The query parameters of a merged request of writes with these numbers of statements.
+pub(super) fn options(statement_counts: impl Iterator<Item = usize>) -> String {
+    let ends = statement_counts.scan(0, |end, count| {
+        *end += count;
+        Some(end.to_string())
+    });
+    format!("&transaction&{STARTS}={}", Vec::from_iter(ends).join(","))
+}
+
+/// Those positions. There are none if the request is not a merged one.
+pub(super) fn starts(parameters: &Parameters) -> Vec<usize> {
+    let all = parameters
+        .get(STARTS)
+        .into_iter()
+        .flat_map(|it| it.split(','));
+    let starts = all.take(WRITES_MAX).filter_map(|it| it.parse().ok());
+    starts.collect()
 }
 
 /// Joins JSON arrays into one. Empty bodies are skipped, and the result is empty if all are.

@@ -22,7 +22,7 @@ use super::requests::{
 use super::responses::{Response, method_not_allowed, plain};
 use super::results::{self, Form};
 use super::statements::{self, Parsed, Rejection};
-use super::{Http, cluster, queues};
+use super::{Http, cluster, merging, queues};
 
 /// The header with the SQLite result code of a failed statement. A queue on another node needs it.
 pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
@@ -172,6 +172,8 @@ pub(super) async fn execute(
     };
     let batch = Batch {
         is_transaction: parameters.has("transaction"),
+        is_standalone: true,
+        merged_at: merging::starts(parameters),
         names_tables: parameters.has("qualify_columns"),
         time_max: parameters.time_max(),
         meter: Some(Arc::new(BatchMemory::new(request.body.len(), memory))),

@@ -22,6 +22,8 @@ pub struct BatchProgress {
     pub answer_bytes: usize,
     /// Where the batch last began a transaction.
     pub transaction_start: Option<Box<BatchPosition>>,
+    /// The texts since which the session has had a temporary object, and an unused setting.
+    pub leftovers: [Option<usize>; 2],
 }
 
 /// A [`BatchProgress`] to which a batch can return.

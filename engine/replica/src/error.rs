@@ -339,8 +339,8 @@ impl Error {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_TOOBIG,
             message:
-                "the returned rows are larger than the limit for one response; the statement's \
-                 changes remain in effect"
+                "the returned rows exceed the limit for one response or the node's free memory, so \
+                 the statement and its transaction were rolled back: return fewer rows or columns"
                     .into(),
         }
     }

@@ -488,6 +488,11 @@ pub struct Batch {
     pub is_chain: bool,
     /// The counts to continue from, for a session's new client.
     pub counts: Option<SessionCounts>,
+    /// Whether they are a request of rqlite's API. It starts as a new session, and a statement
+    /// fails if it depends on state from before the request, or creates any for later ones.
+    pub is_standalone: bool,
+    /// If several such requests were merged: the positions at which the later ones start.
+    pub merged_at: Vec<usize>,
     /// Whether a query whose rows are discarded still returns its columns.
     pub keeps_columns: bool,
     /// Whether the client may continue in another session, so that a final `PRAGMA foreign_keys`
@@ -511,6 +516,8 @@ impl Batch {
             keeps_transaction: false,
             is_chain: false,
             counts: None,
+            is_standalone: false,
+            merged_at: Vec::new(),
             keeps_columns: false,
             leaves_marks: false,
             meter: None,

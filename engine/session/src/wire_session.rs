@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError, QueryEnd};
 use ringlite_protocol::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
-use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_replica::request::{Reply, RowLimit, TransactionState, Work, WriteTag};
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::statement_text::{may_change_transaction, may_return_written};
 
@@ -60,6 +60,8 @@ impl WireSession {
         if !client.has_unread_rows() && !client.is_connected() {
             return self.end(client, Delivery::Unsent);
         }
+        let unlimited = write_without_row_limit(work);
+        let work = unlimited.as_ref().unwrap_or(work);
         let ended = client.run_work(work, tag, &connection.interrupter);
         note(client.take_trailer(), ended.is_ok());
         // A statement with RETURNING has taken effect when it ends between two rows.
@@ -71,7 +73,6 @@ impl WireSession {
                 false => Err(Error::OutcomeUnknown),
             },
             Ok(QueryEnd::Interrupted) => Err(Error::interrupted()),
-            Ok(QueryEnd::TooLarge) if may_return_written(sql) => Err(Error::returned_too_much()),
             Ok(QueryEnd::TooLarge) => Err(Error::result_too_large()),
             Err(error) => return self.failed(client, sql, &error, tag.is_some()),
         };
@@ -198,4 +199,21 @@ fn has_transaction(client: &mut Client) -> bool {
         }
         Err(error) => !error.ends_session(),
     })
+}
+
+/// A write with `RETURNING`, if it has a limit. Only this client would enforce that, and the leader
+/// would keep the changes of a statement that is reported as failed.
+fn write_without_row_limit(work: &Work) -> Option<Work> {
+    match work {
+        Work::Query {
+            source,
+            limit: RowLimit::Whole { .. },
+        } if may_return_written(sql_of(work)) => Some(Work::Query {
+            source: source.clone(),
+            limit: RowLimit::Whole {
+                bytes_max: usize::MAX,
+            },
+        }),
+        _ => None,
+    }
 }

@@ -225,7 +225,7 @@ impl WriteQueue {
     fn pass_on(self: &Arc<Self>, mut handoff: Handoff) {
         let is_old = |borrowed: &mut Borrowed| {
             borrowed.since.elapsed() >= BORROW_TIME_MAX
-                || borrowed.connection.direct().was_exposed()
+                || !borrowed.connection.direct().is_reusable()
         };
         let mut old = handoff.borrowed.take_if(is_old);
         let mut state = lock(&self.state);

@@ -46,22 +46,13 @@ pub(super) enum Denial {
     /// `VACUUM INTO` names a file that is allowed, but that this VFS cannot write: run
     /// [`vacuum_into`] instead.
     VacuumInto(PathBuf),
-    /// The statement's [`Kind`] no longer holds, because the schema has changed or a virtual table
+    /// A statement that was read-only may write, because the schema has changed or a virtual table
     /// reads a view.
     Changed,
     /// SQLite was about to recompile a statement whose program must be inspected before it runs.
     Recompilation,
     /// The run has to stop.
     Interrupted,
-}
-
-/// The classification of a compiled statement, which decides where and when it runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Kind {
-    /// It changes no database.
-    pub(super) is_readonly: bool,
-    /// It writes rows, and depends only on the database and the change counts.
-    pub(super) is_lone_write: bool,
 }
 
 /// The purpose of a call into SQLite.
@@ -71,9 +62,9 @@ pub(super) enum Call {
     Prepare,
     /// Compiling or running an internal statement, which may do anything.
     Internal,
-    /// Running a statement of this kind. SQLite recompiles it if the schema has changed, and VACUUM
-    /// compiles further statements.
-    Step(Kind),
+    /// Running a statement. SQLite recompiles it if the schema has changed, and VACUUM compiles
+    /// further statements.
+    Step { is_readonly: bool },
     /// Running ATTACH or DETACH, which may be recompiled.
     Attach,
     /// Running [`vacuum_into`].
@@ -112,8 +103,12 @@ pub(super) struct Observed {
     does_more: bool,
     /// It uses or changes state that only its connection has.
     pub(super) touches_connection: bool,
-    /// Some of that state is other than temporary tables.
-    touches_more_than_tables: bool,
+    /// It sets a PRAGMA that is neither a setting nor stored, or reads `data_version`.
+    has_untracked_pragma: bool,
+    /// The schemas whose statistics it renews.
+    pub(super) analyzed: Vec<Box<str>>,
+    /// If it is a `PRAGMA optimize` that would skip some tables: one that considers all.
+    pub(super) optimize_all: Option<String>,
     /// One of its triggers calls `changes()` after a write by a trigger.
     pub(super) triggers_read_changes: bool,
     /// It calls `changes()`, `last_insert_rowid()` or a similar function.
@@ -143,14 +138,6 @@ impl Observed {
         self.writes_rows && !self.does_more
     }
 
-    /// The kind of the statement. `is_readonly` is SQLite's opinion.
-    pub(super) fn kind(&self, is_readonly: bool, is_write_of_rows: bool) -> Kind {
-        Kind {
-            is_readonly: is_readonly && !self.optimizes,
-            is_lone_write: is_write_of_rows && !self.touches_connection,
-        }
-    }
-
     fn note(&mut self, context: &AuthContext<'_>) {
         self.verb = self.verb.after(context);
         if self.subject.is_none() {
@@ -172,20 +159,18 @@ impl Observed {
             }
             // Its value depends on the connection: it changes when other connections write.
             AuthAction::Read { table_name, .. } => {
-                self.touches_more_than_tables |=
-                    table_name.eq_ignore_ascii_case("pragma_data_version");
+                self.has_untracked_pragma |= table_name.eq_ignore_ascii_case("pragma_data_version");
             }
             AuthAction::Pragma {
                 pragma_name,
                 pragma_value,
             } => {
-                let is_data_version = pragma_name.eq_ignore_ascii_case("data_version");
-                // Lasting settings are recorded one by one instead.
-                let is_recorded =
-                    matches!(self.subject, Some(Subject::Setting(at)) if !at.is_transient());
-                self.touches_more_than_tables |= is_data_version
-                    || is_temporary
-                    || !is_recorded && pragmas::changes_session(pragma_name, pragma_value);
+                // A full-text index reads it for itself, within another statement.
+                let is_data_version =
+                    self.actions == 1 && pragma_name.eq_ignore_ascii_case("data_version");
+                self.has_untracked_pragma |= is_data_version
+                    || self.subject == Some(Subject::OtherPragma)
+                        && pragmas::changes_session(pragma_name, pragma_value);
                 if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
                     self.switches_auto_vacuum_on =
                         Some(context.database_name.unwrap_or("main").into());
@@ -205,18 +190,31 @@ impl Observed {
                 self.reads_counts |=
                     counts || names.any(|name| function_name.eq_ignore_ascii_case(name));
                 let is_within = counts && context.accessor.is_some();
-                self.touches_more_than_tables |= is_within;
                 self.triggers_read_changes |= is_within && self.trigger_writes;
             }
             AuthAction::Select | AuthAction::Recursive => self.selects = true,
             AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { .. } => {
                 self.does_more = true;
-                self.touches_more_than_tables = true;
+                self.touches_connection = true;
             }
             _ => self.does_more = true,
         }
         // Temporary tables, and their indexes and triggers, belong to the connection.
-        self.touches_connection |= is_temporary || self.touches_more_than_tables;
+        self.touches_connection |= is_temporary || self.has_untracked_pragma;
+    }
+
+    fn note_analysis(&mut self, context: &AuthContext<'_>) {
+        let analyzes = match context.action {
+            AuthAction::Analyze { .. } => true,
+            // All that SQLite reports of `ANALYZE sqlite_schema`, which loads edited statistics.
+            AuthAction::Delete { table_name } => table_name == "sqlite_stat1" && !self.does_more,
+            _ => false,
+        };
+        if let Some(schema) = context.database_name.filter(|_| analyzes)
+            && self.analyzed.iter().all(|known| **known != *schema)
+        {
+            self.analyzed.push(schema.into());
+        }
     }
 
     /// Records the properties that go beyond reading and writing rows.
@@ -248,7 +246,10 @@ impl Observed {
                         value: pragma_value.map(String::from),
                     })));
                 }
-                self.optimizes |= pragma_name.eq_ignore_ascii_case("optimize");
+                if pragma_name.eq_ignore_ascii_case("optimize") {
+                    self.optimizes = true;
+                    self.optimize_all = pragmas::optimize_all(context.database_name, pragma_value);
+                }
                 if pragma_name.eq_ignore_ascii_case("delete_database") {
                     self.special = Some(Special::DeleteDatabase);
                 }
@@ -282,10 +283,10 @@ impl Observed {
 struct State {
     call: Call,
     observed: Observed,
-    /// Whether any compiled or recompiled statement has used state that only the connection has.
-    has_state: bool,
-    /// Whether some of that state is other than temporary tables.
-    has_more_than_tables: bool,
+    /// Whether [`Observed::has_untracked_pragma`] has held for any statement.
+    has_untracked_pragma: bool,
+    /// The last `PRAGMA cache_size` of the main database that has taken effect.
+    cache_size: Option<i64>,
     /// The permissions of the session's user. `None` allows everything.
     allowed: Option<Arc<Allowed>>,
     /// The lasting settings that PRAGMAs have applied to the connection.
@@ -320,6 +321,7 @@ impl State {
             return self.deny(Denial::Because(reason));
         }
         self.observed.note(context);
+        self.observed.note_analysis(context);
         self.observed.classify(context);
         if self.call == Call::Prepare {
             self.observed.columns.note(context);
@@ -327,15 +329,8 @@ impl State {
         if self.distrusts_selects && context.action == AuthAction::Select {
             self.observed.needs.add(None, Permissions::READ);
         }
-        if let Call::Step(kind) = self.call {
-            let observed = &self.observed;
-            // The statements that virtual tables compile for themselves mostly have no accessor,
-            // since they are outside any trigger or view.
-            let is_no_longer_lone =
-                kind.is_lone_write && observed.touches_connection && context.accessor.is_some();
-            if kind.is_readonly && observed.optimizes || is_no_longer_lone {
-                return self.deny(Denial::Changed);
-            }
+        if self.call == (Call::Step { is_readonly: true }) && self.observed.optimizes {
+            return self.deny(Denial::Changed);
         }
         if self.call != Call::Internal
             && let Err(denied) = self.note_needs(context)
@@ -344,17 +339,29 @@ impl State {
         }
         match policy.decide(self.call, context) {
             Ok(authorization) => {
-                if let Some(Subject::Setting(setting)) = self.observed.subject {
-                    self.settings.set(setting);
-                    self.settings.forget_transient();
-                    if setting.is_transient() {
-                        self.may_defer = setting == Setting::defer_foreign_keys(true);
-                    }
+                if authorization == Authorization::Allow {
+                    self.note_pragma(context);
                 }
                 authorization
             }
             Err(denial) => self.deny(denial),
         }
+    }
+
+    /// Records the effect of a PRAGMA on the connection. It has one as soon as it is compiled.
+    fn note_pragma(&mut self, context: &AuthContext<'_>) {
+        if let Some(Subject::Setting(setting)) = self.observed.subject {
+            self.settings.set(setting);
+            self.settings.forget_transient();
+            if setting.is_transient() {
+                self.may_defer = setting == Setting::defer_foreign_keys(true);
+            }
+        }
+        if let Some(size) = pragmas::cache_size(context) {
+            self.cache_size = Some(size);
+        }
+        self.has_untracked_pragma |=
+            self.call == Call::Prepare && self.observed.has_untracked_pragma;
     }
 
     fn deny(&mut self, denial: Denial) -> Authorization {
@@ -382,11 +389,11 @@ impl State {
             // The permission `backup` covers the statements that make the copy.
             Call::Prepare | Call::Internal | Call::VacuumInto => Ok(()),
             _ if self.observed.control == Some(Control::RollBack) => Ok(()),
-            Call::Step(kind) if kind.is_readonly => {
+            Call::Step { is_readonly: true } => {
                 self.observed.needs.keep_reading();
                 allowed.check(&self.observed.needs)
             }
-            Call::Step(_) | Call::Attach => allowed.check(&self.observed.needs),
+            Call::Step { .. } | Call::Attach => allowed.check(&self.observed.needs),
         };
         checked.map_err(|error| self.deny(Denial::Lacking(error)))
     }
@@ -434,12 +441,7 @@ pub(super) fn observe<T>(
     let mut state = lock(state);
     state.inspected = AtomicPtr::default();
     state.distrusts_selects = false;
-    let observed = take(&mut state.observed);
-    // Also for an invalid text: a PRAGMA may have taken effect before SQLite found the error.
-    let is_compiled = call == Call::Prepare || observed.denial == Some(Denial::Changed);
-    state.has_state |= is_compiled && observed.touches_connection;
-    state.has_more_than_tables |= is_compiled && observed.touches_more_than_tables;
-    (result, observed)
+    (result, take(&mut state.observed))
 }
 
 /// Runs internal statements from within a call of SQLite, without affecting the observations of
@@ -484,40 +486,14 @@ pub(super) fn expose<T>(
     (result, observed.denial)
 }
 
-/// Whether the connection may differ from a new one, by its settings or otherwise.
-pub(super) fn has_state(connection: &Connection) -> bool {
-    has_private_state(connection) || settings(connection) != Settings::NONE
+/// Whether a PRAGMA has tied the connection to its session, with an effect that is not recorded.
+pub(super) fn has_untracked_pragma(connection: &Connection) -> bool {
+    state_of(connection).is_some_and(|state| lock(state).has_untracked_pragma)
 }
 
-/// Whether the connection may have state that cannot move to another one, such as a temporary
-/// table.
-pub(super) fn has_private_state(connection: &Connection) -> bool {
-    state_of(connection).is_some_and(|state| lock(state).has_state)
-}
-
-/// Forgets a private state that consists only of temporary tables, if they `are_dropped`. The
-/// connection must have no compiled statements, which could create some.
-pub(super) fn forget_temporary_tables(connection: &Connection, are_dropped: impl FnOnce() -> bool) {
-    let has_only_tables = |state: &State| state.has_state && !state.has_more_than_tables;
-    if let Some(state) = state_of(connection).filter(|state| has_only_tables(&lock(state)))
-        && are_dropped()
-    {
-        lock(state).has_state = false;
-    }
-}
-
-/// Calls `compile` for a query or a write of rows that will not run if it needs private state.
-/// Compiling such a statement leaves none.
-pub(super) fn without_private_state<T>(connection: &Connection, compile: impl FnOnce() -> T) -> T {
-    let Some(state) = state_of(connection) else {
-        return compile();
-    };
-    let flags = |it: &State| (it.has_state, it.has_more_than_tables);
-    let before = flags(&lock(state));
-    let compiled = compile();
-    let it = &mut *lock(state);
-    (it.has_state, it.has_more_than_tables) = before;
-    compiled
+/// The `cache_size` of a connection, if it has been set.
+pub(super) fn cache_size(connection: &Connection) -> Option<i64> {
+    lock(state_of(connection)?).cache_size
 }
 
 /// The lasting settings of a connection.
@@ -602,8 +578,8 @@ pub(super) fn install(
     let state = SharedState::new(Mutex::new(State {
         call: Call::Prepare,
         observed: Observed::default(),
-        has_state: false,
-        has_more_than_tables: false,
+        has_untracked_pragma: false,
+        cache_size: None,
         allowed: None,
         settings: Settings::NONE,
         may_defer: false,

@@ -8,10 +8,7 @@ use std::time::Duration;
 
 use ringlite_replica::{
     DatabaseId, Error,
-    request::{
-        ConnectionState, Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId,
-        SessionOptions, Work, WriteTag,
-    },
+    request::{Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, Work, WriteTag},
 };
 use ringlite_vfs::Capture;
 
@@ -131,19 +128,6 @@ impl Sql {
         Some(self.finish(request, finished, &run.databases))
     }
 
-    /// Gives a session a connection that no application code has used directly.
-    fn open_for_lending(&mut self, id: SessionId) -> Result<(), Error> {
-        self.wake(id)?;
-        if let Some(Some(old)) = self.sessions.get(&id)
-            && old.was_exposed()
-            && let Outcome::Failed(error) =
-                self.connect(id, old.database_id, SessionOptions::HANDLE)
-        {
-            return Err(error);
-        }
-        Ok(())
-    }
-
     /// Lends a connection for a session, and returns the commits in its databases so far. The error
     /// is the result of a request that has ended without a connection.
     pub fn lend(
@@ -152,43 +136,12 @@ impl Sql {
         may_write: MayWrite,
         back: &flume::Sender<WorkerEvent>,
     ) -> Result<(BorrowedConnection, Captures), Box<Ran>> {
-        let ended = |outcome, connection_state| {
-            Box::new(Ran {
-                request,
-                outcome,
-                connection_state,
-                captures: Vec::new(),
-                ahead: Vec::new(),
-            })
-        };
         let lock_wait = std::mem::take(&mut self.lock_wait);
-        if let Err(error) = self.open_for_lending(request.session) {
-            return Err(ended(Outcome::Failed(error), ConnectionState::default()));
+        if may_write == MayWrite::No && self.sessions.contains_key(&request.session) {
+            return Err(self.ended(request, Outcome::NeedsWriteLock(Work::Borrow)));
         }
-        let Some(slot) = self.sessions.get_mut(&request.session) else {
-            let outcome = Outcome::Failed(Error::NoDatabaseOpened);
-            return Err(ended(outcome, ConnectionState::default()));
-        };
-        let Some(mut session) = slot.take() else {
-            unreachable!("a session runs one request at a time")
-        };
-        session.waits_for_lock = may_write == MayWrite::No;
-        if may_write == MayWrite::No {
-            let state = session.connection_state();
-            *slot = Some(session);
-            return Err(ended(Outcome::NeedsWriteLock(Work::Borrow), state));
-        }
-        let can_share = session.is_as_new() && !self.has_extensions;
-        let writer = can_share.then(|| self.writer_of(session.database_id));
-        let mut session = match writer.flatten() {
-            Some(mut writer) => {
-                writer.run_for(session.access.clone());
-                self.sessions.insert(request.session, Some(session));
-                writer
-            }
-            None => session,
-        };
-        session.end_delegation();
+        let mut session = (self.take_session(request.session))
+            .map_err(|error| self.ended(request, Outcome::Failed(error)))?;
         session.stopper().tracker.set_lock_wait(lock_wait);
         session.was_borrowed = true;
         self.runs += 1;

@@ -8,7 +8,7 @@
 pub(crate) mod hook;
 mod reserved_table;
 mod retention;
-mod transaction_table;
+pub(crate) mod transaction_table;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString, c_int};
@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringlite_raft::FormatLevel;
-use ringlite_replica::{DatabaseId, Error, Result, rows::Value};
+use ringlite_replica::{DatabaseId, Error, Result};
 use ringlite_syntax::literal::quoted;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
@@ -212,16 +212,6 @@ impl Recorder {
             .borrow()
             .iter()
             .any(|it| *it.schema == *schema && is_orphaned(it))
-    }
-
-    /// Gives SQLite's own `changes()` the session's value, which the join has reset. Triggers read
-    /// it, and only a statement can set it.
-    pub(super) fn restore_count(&self) -> Result<()> {
-        // SAFETY: the connection is open, and the counts belong to it.
-        let (changes, _) = unsafe { self.counts.get(self.internal.connection().handle()) };
-        let mut insert = self.internal.prepare(transaction_table::COUNT)?;
-        insert.bind(&[Value::Integer(changes)])?;
-        self.keeping_counts(|| insert.run_to_end())
     }
 
     pub(super) fn captures_anything(&self) -> bool {

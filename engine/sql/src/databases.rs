@@ -346,7 +346,8 @@ impl Sql {
     /// Removes a database and its file, if it exists. It must have no sessions. Dropping the
     /// returned handle makes the file system free the file's blocks, which is slow for a large one.
     pub fn remove_database(&mut self, id: DatabaseId) -> Result<Option<Database>, VfsError> {
-        self.writers.forget(id);
+        self.close_spares(id, usize::MAX);
+        self.pools.remove(&id);
         self.discard_staged(id);
         let removed = self.databases.remove(&id);
         if let Some(database) = &removed {
@@ -549,8 +550,8 @@ impl Sql {
         let Some(database) = self.databases.get(&id) else {
             return Ok(None);
         };
-        // The writer's epoch ends.
-        self.writers.forget(id);
+        // Their epoch ends.
+        self.close_spares(id, usize::MAX);
         database.roll_back(to)?;
         Ok(Some(database.commit_point()))
     }

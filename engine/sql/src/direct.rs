@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ringlite_replica::{
     Error,
-    request::{Executed, Outcome, RecordedWork, Work},
+    request::{Executed, Outcome, RecordedWork, SessionCounts, Work},
     rows::{Column, RowBatch, Value},
     writes::WriteId,
 };
@@ -61,12 +61,13 @@ impl Direct {
         lock(&self.state)
     }
 
-    /// Begins a transaction that may write.
+    /// Begins a transaction that may write, as a new session with these settings.
     pub(super) fn begin(&self, settings: &Settings) -> Result<(), Error> {
         let mut state = self.lock();
         let session = state.session()?;
         session.begin_direct(&self.limits, true);
         session.stopper().watch.begin_transaction();
+        session.set_counts(SessionCounts::default());
         session.set_settings(settings)?;
         session.run_control(&self.limits, "BEGIN IMMEDIATE")
     }
@@ -97,9 +98,8 @@ impl Direct {
     /// Ends a read-only transaction, and returns the session.
     pub(super) fn end_read(&self) -> Option<Box<SqlSession>> {
         let mut session = self.take()?;
-        // If this fails, the connection is unusable, which its next user detects.
+        // If either fails, the pool does not give the connection to an ordinary read.
         drop(session.hold_snapshot(false));
-        // If this fails, the connection differs from a new one, and is not reused.
         drop(session.set_settings(&Settings::NONE));
         Some(session)
     }
@@ -185,7 +185,7 @@ impl Direct {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some((row, row_bytes)) = running.next_sized_row()? {
             if bytes > bytes_max {
-                return Err(Error::result_too_large());
+                return Err(running.reject()?);
             }
             bytes += row_bytes;
             rows.push(row);
@@ -265,9 +265,9 @@ impl Direct {
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Whether [`Direct::with_connection`] was called, so that no other transaction may follow.
-    pub fn was_exposed(&self) -> bool {
-        (self.lock().session()).is_ok_and(|session| session.was_exposed())
+    /// Whether another caller's transaction may follow the one that has ended.
+    pub fn is_reusable(&self) -> bool {
+        (self.lock().session()).is_ok_and(|session| session.is_reusable())
     }
 
     /// Compiles a statement, which is kept for its first run.
@@ -319,6 +319,18 @@ impl DirectRows<'_> {
             return Ok(None);
         };
         self.direct.lock().session()?.next_row(running)
+    }
+
+    /// The error for a result that is too large. A write is rolled back.
+    fn reject(&mut self) -> Result<Error, Error> {
+        let mut state = self.direct.lock();
+        let session = state.session()?;
+        Ok(
+            match self.running.as_mut().is_some_and(|it| session.undo(it)) {
+                true => Error::returned_too_much(),
+                false => Error::result_too_large(),
+            },
+        )
     }
 
     /// Ends the statement, and returns its change counts.

@@ -1,16 +1,17 @@
 //! Takes memory from idle connections when it runs short, and from idle databases when many are
 //! open.
 //!
-//! An idle session drops its caches. If a new connection could take its place, it is also
-//! suspended: its connection is closed until its next request. A shared writer is just closed.
+//! Spare connections are closed. One that a session cannot do without only drops its caches.
 
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use ringlite_replica::DatabaseId;
 use ringlite_replica::request::SessionId;
-use ringlite_replica::{DatabaseId, Error};
 
 use crate::Sql;
 use crate::memory::{Charge, Consumer, Pressure};
+use crate::session::IdleSession;
 
 /// How long a connection keeps its memory after its last use, by how short memory is. Closing a
 /// busy one would only cost time, since its next request opens it again.
@@ -60,14 +61,13 @@ impl Charges {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Idle {
     Session(SessionId),
-    Writer(DatabaseId),
+    Spare(DatabaseId),
 }
 
 impl Sql {
     /// Updates the account. Call it on each tick.
     pub fn count_memory(&mut self) {
-        let sessions = self.sessions.len() + self.suspended.len();
-        self.charges.sessions.set(sessions * SESSION_BYTES);
+        (self.charges.sessions).set(self.sessions.len() * SESSION_BYTES);
         (self.charges.databases).set(self.databases.len() * DATABASE_BYTES);
     }
 
@@ -120,63 +120,41 @@ impl Sql {
     }
 
     /// Releases the memory of all idle connections, which their clients must not notice. Returns
-    /// how many sessions it has suspended.
+    /// their number.
     pub fn release_idle_connections(&mut self) -> usize {
-        let before = self.suspended.len();
-        self.idle_connections()
-            .for_each(|(_, idle)| self.release(idle));
-        self.suspended.len() - before
+        (self.idle_connections().map(|(_, idle)| self.release(idle))).count()
     }
 
-    /// Before a request of a session: makes room for it, and resumes the session if necessary.
-    pub(crate) fn wake(&mut self, id: SessionId) -> Result<(), Error> {
+    /// Precedes each request that may open a connection.
+    pub(crate) fn make_room(&mut self) {
         if Pressure::now() == Pressure::High {
             self.trim_idle_connections();
-        }
-        let Some(mut suspended) = self.suspended.remove(&id) else {
-            return Ok(());
-        };
-        let opened = self.open_session(suspended.database_id, suspended.options);
-        match opened.and_then(|mut session| session.resume(&mut suspended).map(|()| session)) {
-            Ok(session) => {
-                self.sessions.insert(id, Some(session));
-                Ok(())
-            }
-            Err(error) => {
-                self.suspended.insert(id, suspended);
-                Err(error)
-            }
         }
     }
 
     /// The connections that have memory to release, the least recently used first. An extension
     /// may keep state in any connection, and its code must not run on the event loop.
     fn idle_connections(&self) -> impl Iterator<Item = (Instant, Idle)> + use<> {
-        let sessions = self.sessions.iter().filter_map(|(id, session)| {
-            let is_idle = !self.has_extensions && !self.off_loop.contains_key(id);
-            let since = session.as_ref().filter(|_| is_idle)?.cached_since?;
-            Some((since, Idle::Session(*id)))
+        let own = self.connected_sessions().filter(|_| !self.has_extensions);
+        let own = own.filter_map(|(id, it)| Some((it.cached_since?, Idle::Session(id))));
+        let pools = self.pools.values().filter_map(Weak::upgrade);
+        let spares = pools.flat_map(|pool| {
+            let spare = Idle::Spare(pool.database().id);
+            pool.spares_since().into_iter().map(move |at| (at, spare))
         });
-        let writers = (self.writers.idle()).map(|(since, id)| (since, Idle::Writer(id)));
-        let mut all = Vec::from_iter(sessions.chain(writers));
+        let mut all = Vec::from_iter(own.chain(spares));
         all.sort_unstable();
         all.into_iter()
     }
 
     fn release(&mut self, idle: Idle) {
-        let id = match idle {
-            Idle::Session(id) => id,
-            Idle::Writer(database) => return self.writers.close(database),
-        };
-        let Some(Some(session)) = self.sessions.get_mut(&id) else {
-            return;
-        };
-        session.drop_caches();
-        session.cached_since = None;
-        if session.can_suspend()
-            && let Some(Some(session)) = self.sessions.remove(&id)
-        {
-            self.suspended.insert(id, Box::new(session.suspend()));
+        match idle {
+            Idle::Session(id) => {
+                if let Some(slot) = self.sessions.get_mut(&id) {
+                    *slot = slot.take().map(IdleSession::trim);
+                }
+            }
+            Idle::Spare(database) => self.close_spares(database, 1),
         }
     }
 }

@@ -48,15 +48,15 @@ mod unlisted_files;
 mod verb;
 mod watch;
 pub mod workers;
-mod writers;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 pub use access::Access;
+use authorizer::Policy;
 use direct::Direct;
 pub use idle::LONG_IDLE_TIME;
 use large::Large;
@@ -69,8 +69,8 @@ use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
     payload::RestoreId,
     request::{
-        ConnectionState, MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId,
-        SessionOptions, StopReason, Work,
+        MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId, SessionOptions,
+        StopReason, Work,
     },
 };
 use ringlite_statistics::Totals;
@@ -82,14 +82,13 @@ use schemas::SessionDatabase;
 pub use scouts::WaitingWrite;
 pub use session::ExpectedParameters;
 pub use session::managed_transaction_error;
-use session::{SqlSession, SuspendedSession};
+use session::{IdleSession, Pool, Session, SqlSession};
 use settings::Environment;
 pub use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
 pub use watch::cancellation::{is_cancelled, with_cancellation};
 use workers::ExclusiveStep;
-use writers::Writers;
 
 /// Whether SQLite was built with the pre-update hook, which change capture needs.
 pub const HAS_CAPTURE: bool = cfg!(capture);
@@ -141,14 +140,12 @@ pub struct Sql {
     databases: HashMap<DatabaseId, Database>,
     restores: HashMap<RestoreId, RestoreFile>,
     /// `None` while the session runs, on any thread.
-    sessions: HashMap<SessionId, Option<Box<SqlSession>>>,
-    /// The other sessions, which are [`idle`] and have no connection.
-    suspended: HashMap<SessionId, Box<SuspendedSession>>,
+    sessions: HashMap<SessionId, Option<IdleSession>>,
+    /// The connections of the databases that have sessions.
+    pools: HashMap<DatabaseId, Weak<Pool>>,
     resting: idle::Resting,
     charges: idle::Charges,
-    writers: Writers,
-    /// Sessions then run only on workers. They do not use the shared writer, because an extension
-    /// may keep state for each connection.
+    /// Sessions then run only on workers.
     has_extensions: bool,
     /// Ordered, so that the order of captures is deterministic in the simulator.
     off_loop: BTreeMap<SessionId, OffLoopRun>,
@@ -192,10 +189,9 @@ impl Sql {
             replayed_up_to: LogIndex::ZERO,
             databases: HashMap::new(),
             sessions: HashMap::new(),
-            suspended: HashMap::new(),
+            pools: HashMap::new(),
             resting: idle::Resting::default(),
             charges: idle::Charges::new(),
-            writers: Writers::default(),
             has_extensions,
             restores: HashMap::new(),
             off_loop: BTreeMap::new(),
@@ -250,12 +246,12 @@ impl Sql {
         self.environment.tenure.set_cluster(cluster);
     }
 
-    /// Sets the application's functions, for sessions that are opened from now on.
+    /// Sets the application's functions. Call it before a session is opened.
     pub fn set_functions(&mut self, functions: functions::Functions) {
         self.environment.functions = functions;
     }
 
-    /// Sets the totals in which the statements of sessions that are opened from now on count.
+    /// Sets the totals in which statements count. Call it before a session is opened.
     pub fn set_statement_totals(&mut self, totals: Arc<Totals>) {
         self.environment.statement_totals = Some(totals);
     }
@@ -268,17 +264,30 @@ impl Sql {
     /// The idle sessions whose open transactions have used permissions that are now revoked.
     /// Running sessions check their own permissions.
     pub fn sessions_with_revoked_permissions(&self) -> Vec<SessionId> {
-        let lost = |session: &Option<Box<SqlSession>>| {
-            session
-                .as_ref()
-                .is_some_and(|session| session.has_used_revoked_permission())
-        };
-        let sessions = self.sessions.iter().filter(|(_, session)| lost(session));
-        sessions.map(|(id, _)| *id).collect()
+        let sessions = self.connected_sessions();
+        let lost = sessions.filter(|(_, session)| session.has_used_revoked_permission());
+        lost.map(|(id, _)| id).collect()
     }
 
-    /// Sets the time limits of runs.
+    /// A session that is not running.
+    fn idle_session(&self, id: SessionId) -> Option<&IdleSession> {
+        self.sessions.get(&id)?.as_ref()
+    }
+
+    fn idle_value(&mut self, id: SessionId) -> Option<&mut Session> {
+        Some(self.sessions.get_mut(&id)?.as_mut()?.value_mut())
+    }
+
+    /// The sessions that are not running, and have a connection of their own.
+    fn connected_sessions(&self) -> impl Iterator<Item = (SessionId, &SqlSession)> {
+        (self.sessions.iter()).filter_map(|(id, it)| Some((*id, it.as_ref()?.connected()?)))
+    }
+
+    /// Sets the time limits of runs. `check_steps` applies to sessions that are opened from now on.
     pub fn set_limits(&mut self, limits: RunLimits) {
+        if limits.check_steps != self.limits.check_steps {
+            self.pools.clear();
+        }
         self.limits = limits;
     }
 
@@ -289,7 +298,7 @@ impl Sql {
 
     /// Records that the rows of a session's last run are delivered.
     pub fn release_rows(&mut self, session: SessionId) {
-        if let Some(Some(session)) = self.sessions.get_mut(&session) {
+        if let Some(session) = self.idle_value(session) {
             session.rows_memory = None;
         }
     }
@@ -331,41 +340,23 @@ impl Sql {
         work: Work,
         may_write: MayWrite,
     ) -> Result<(Box<SqlSession>, Work), Box<Ran>> {
-        let ended = |outcome| {
-            Box::new(Ran {
-                request,
-                outcome,
-                connection_state: ConnectionState::default(),
-                captures: Vec::new(),
-                ahead: Vec::new(),
-            })
-        };
         let lock_wait = std::mem::take(&mut self.lock_wait);
         let counts_rows = std::mem::take(&mut self.counts_rows);
-        if let Err(error) = self.wake(request.session) {
-            return Err(ended(Outcome::Failed(error)));
+        if let Some(reply) = self.run_without_connection(request.session, &work) {
+            return Err(self.ended(request, reply.map_or_else(Outcome::Failed, Outcome::Reply)));
         }
-        if let Work::Connect { database, options } = work {
-            return Err(ended(self.connect(request.session, database, options)));
-        }
-        let Some(session) = self.sessions.get_mut(&request.session) else {
-            return Err(ended(Outcome::Failed(Error::NoDatabaseOpened)));
-        };
-        let Some(session) = session.take() else {
-            unreachable!("a session runs one request at a time")
-        };
-        let (work, recorded) = match work {
+        let (mut work, recorded) = match work {
             Work::Recorded(mut at) => (std::mem::replace(&mut at.work, Work::Abort), Some(*at)),
             work => (work, None),
         };
-        let is_retry = recorded.as_ref().is_some_and(|at| at.progress.is_some());
-        let (mut session, mut work) =
-            match may_write != MayWrite::No && !self.has_extensions && !is_retry {
-                true => self.choose_connection(request.session, session, work),
-                false => (session, work),
-            };
-        session.end_delegation();
-        session.rows_memory = counts_rows.then(Default::default);
+        if let Work::Batch(batch) = &work
+            && let Some(session) = self.idle_value(request.session)
+        {
+            session.begin_batch(batch);
+        }
+        let mut session = (self.take_session(request.session))
+            .map_err(|error| self.ended(request, Outcome::Failed(error)))?;
+        session.session.rows_memory = counts_rows.then(Default::default);
         session.stopper().tracker.set_lock_wait(lock_wait);
         if let Some(recorded) = recorded {
             work = session.record(RecordedWork { work, ..recorded });
@@ -380,29 +371,93 @@ impl Sql {
         Ok((session, work))
     }
 
-    fn connect(&mut self, id: SessionId, database: DatabaseId, options: SessionOptions) -> Outcome {
-        match self.open_session(database, options) {
-            Ok(mut session) => {
-                session.user = Some(self.writers.join(database));
-                session.run_for(Access::of(&self.users, options.account));
-                self.sessions.insert(id, Some(session));
-                Outcome::Reply(Reply::Opened)
+    /// The result of a request for which its session has not left its slot.
+    fn ended(&self, request: RequestId, outcome: Outcome) -> Box<Ran> {
+        let session = self.idle_session(request.session);
+        Box::new(Ran {
+            request,
+            outcome,
+            connection_state: (session.map(IdleSession::connection_state)).unwrap_or_default(),
+            captures: Vec::new(),
+            ahead: Vec::new(),
+        })
+    }
+
+    /// Opens a session, or ends the statements of one that has no connection. `None` for all other
+    /// work.
+    fn run_without_connection(
+        &mut self,
+        id: SessionId,
+        work: &Work,
+    ) -> Option<Result<Reply, Error>> {
+        let bare = match self.sessions.get_mut(&id) {
+            Some(Some(IdleSession::Bare(session))) => Some(session),
+            _ => None,
+        };
+        match work {
+            Work::Connect { database, options } => Some(self.connect(id, *database, *options)),
+            Work::Finalize(statement) => {
+                Some(bare?.prepared.finalize(*statement).map(|()| Reply::Done))
             }
-            Err(error) => Outcome::Failed(error),
+            Work::Abort | Work::Interrupt => bare.map(|_| Ok(Reply::Done)),
+            _ => None,
         }
     }
 
-    fn open_session(
-        &self,
-        id: DatabaseId,
+    /// Takes a session out of its slot, with a connection.
+    fn take_session(&mut self, id: SessionId) -> Result<Box<SqlSession>, Error> {
+        self.make_room();
+        let slot = self.sessions.get_mut(&id).ok_or(Error::NoDatabaseOpened)?;
+        match slot.take().expect("a session runs one request at a time") {
+            IdleSession::Connected(session) => Ok(session),
+            IdleSession::Bare(session) => session.connect().map_err(|(session, error)| {
+                *slot = Some(IdleSession::Bare(session));
+                error
+            }),
+        }
+    }
+
+    fn connect(
+        &mut self,
+        id: SessionId,
+        database: DatabaseId,
         options: SessionOptions,
-    ) -> Result<Box<SqlSession>, Error> {
-        let (database, check_steps) = (self.database(id)?, self.limits.check_steps);
-        let directory = self.vacuum_directory.clone();
-        let mut session =
-            SqlSession::connect(id, database, options, check_steps, directory, self.place)?;
-        session.set_environment(&self.environment)?;
-        Ok(Box::new(session))
+    ) -> Result<Reply, Error> {
+        self.make_room();
+        let access = Access::of(&self.users, options.account);
+        // A database that cannot be opened fails here, and not in the first statement.
+        let connected = Session::new(self.pool(database)?, options, access).connect();
+        let connected = connected.map_err(|(_, error)| error)?;
+        self.sessions.insert(id, Some(connected.release()));
+        Ok(Reply::Opened)
+    }
+
+    /// The pool of a database. It lasts as long as it has sessions.
+    fn pool(&mut self, id: DatabaseId) -> Result<Arc<Pool>, Error> {
+        if let Some(pool) = self.pools.get(&id).and_then(Weak::upgrade) {
+            return Ok(pool);
+        }
+        let database = SessionDatabase::main(id, self.database(id)?);
+        let policy = Policy {
+            page_bytes: database.database.page_size().bytes(),
+            vacuum_directory: self.vacuum_directory.clone(),
+            attaches_in: Some(self.place),
+        };
+        let pool = Pool::new(
+            database,
+            policy,
+            self.limits.check_steps,
+            self.environment(),
+        );
+        self.pools.insert(id, Arc::downgrade(&pool));
+        Ok(pool)
+    }
+
+    /// Closes up to `count` spare connections of a database, the least recently used first.
+    fn close_spares(&self, id: DatabaseId, count: usize) {
+        if let Some(pool) = self.pools.get(&id).and_then(Weak::upgrade) {
+            pool.remove_spares(count);
+        }
     }
 
     /// Registers a run that leaves the event loop, or stops it if there are too many long ones.
@@ -414,14 +469,6 @@ impl Sql {
             return Started::Ran(self.finish_stopped(paused));
         }
         let writes = paused.stopper.watch.leave();
-        // One disk read takes less time than opening another shared writer.
-        if !writes
-            && (paused.missing().is_none() || paused.fetches > 0)
-            && self.writers.detach(paused.databases[0].id, &paused.stopper)
-            && let Some(Some(session)) = self.sessions.get_mut(&paused.request.session)
-        {
-            session.has_long_reads = true;
-        }
         let captures = capture(paused.databases.iter());
         let run = OffLoopRun {
             databases: Arc::clone(&paused.databases),
@@ -517,7 +564,7 @@ impl Sql {
         databases: &[SessionDatabase],
     ) -> Ran {
         let Finished {
-            mut session,
+            session,
             outcome,
             mut connection_state,
         } = finished;
@@ -547,13 +594,8 @@ impl Sql {
             };
             ahead.extend(current.iter().filter(is_ahead).map(|at| at.id));
         }
-        session.cached_since = Some(begun);
-        session.waits_for_lock = matches!(outcome, Outcome::NeedsWriteLock(_));
-        if session.is_writer {
-            self.return_writer(request.session, session);
-        } else if let Some(slot) = self.sessions.get_mut(&request.session) {
-            session.was_borrowed = false;
-            *slot = Some(session);
+        if let Some(slot) = self.sessions.get_mut(&request.session) {
+            *slot = Some(session.release());
         }
         Ran {
             request,
@@ -566,12 +608,8 @@ impl Sql {
 
     /// Whether a session may differ from a new one. True for a running session.
     pub fn has_state(&self, session: SessionId) -> bool {
-        if let Some(suspended) = self.suspended.get(&session) {
-            let default = self.environment.foreign_keys.get();
-            return !suspended.settings.iter().all(|it| it.is_initial(default));
-        }
-        let session = self.sessions.get(&session);
-        session.is_some_and(|session| session.as_ref().is_none_or(|session| !session.is_as_new()))
+        let slot = self.sessions.get(&session);
+        slot.is_some_and(|session| session.as_ref().is_none_or(IdleSession::has_state))
     }
 
     /// The time that it took to capture the commits of the last completed run.
@@ -609,17 +647,13 @@ impl Sql {
         }
     }
 
-    /// Drops a session's connection, which rolls back its transaction. If it runs on another
-    /// thread, the run is stopped, and the connection is dropped when it returns.
+    /// Ends a session, and closes its own connection, which rolls back its transaction. If it runs
+    /// on another thread, the run is stopped, and the connection is closed when it returns.
     pub fn close_session(&mut self, session: SessionId) {
         if let Some(run) = self.off_loop.remove(&session) {
             run.stopper.abandon();
         }
-        let open = self.sessions.remove(&session).flatten();
-        let suspended = self.suspended.remove(&session).map(|it| it.database_id);
-        if let Some(database) = open.map(|it| it.database_id).or(suspended) {
-            self.writers.forget_if_unused(database);
-        }
+        self.sessions.remove(&session);
     }
 }
 

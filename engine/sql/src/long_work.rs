@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{DatabaseId, Error, request::SessionId};
-use ringlite_statistics::RunningStatement;
+use ringlite_statistics::{Postponed, RunningStatement};
 
 use super::Sql;
 use super::schemas::SessionDatabase;
+use super::session::IdleSession;
 use super::verb::Verb;
 use super::watch::{Stopper, Watch};
 
@@ -43,8 +44,7 @@ impl Sql {
         let off_loop = (self.off_loop.iter())
             .filter(move |(_, run)| run.borrowed.is_none() || run.databases.iter().any(is_locked))
             .map(|(id, run)| (*id, &*run.stopper));
-        let idle = (self.sessions.iter()).filter(|(id, _)| !self.off_loop.contains_key(id));
-        let idle = idle.filter_map(|(id, session)| Some((*id, &**session.as_ref()?.stopper())));
+        let idle = (self.connected_sessions()).map(|(id, session)| (id, &**session.stopper()));
         off_loop.chain(idle)
     }
 
@@ -67,15 +67,18 @@ impl Sql {
 
     /// Records that the next run is that of a request which has waited for the write lock.
     pub fn end_lock_wait(&mut self, session: SessionId, received_at: Instant) {
-        if let Some(Some(session)) = self.sessions.get(&session) {
-            self.lock_wait = session.stopper().tracker.end_lock_wait(received_at);
+        if let Some(session) = self.idle_value(session) {
+            self.lock_wait = Postponed::wait(session.postponed.take(), received_at);
         }
     }
 
     /// Records that a request has timed out waiting for the write lock.
-    pub fn fail_lock_wait(&self, session: SessionId, received_at: Instant) {
-        if let Some(Some(session)) = self.sessions.get(&session) {
-            session.stopper().tracker.fail_lock_wait(received_at);
+    pub fn fail_lock_wait(&mut self, session: SessionId, received_at: Instant) {
+        if let Some(session) = self.idle_value(session)
+            && let Some(postponed) = session.postponed.take()
+            && let Some(totals) = &session.pool.environment().statement_totals
+        {
+            postponed.fail(received_at, totals, session.pool.database().database.name());
         }
     }
 
@@ -83,7 +86,7 @@ impl Sql {
     pub fn long_writes(&self) -> Vec<LongWrite> {
         let off_loop = self.off_loop.values().filter(|run| run.writes);
         let off_loop = off_loop.map(|run| (&run.stopper.watch, run.databases.clone(), true));
-        let idle = self.sessions.values().flatten();
+        let idle = self.connected_sessions().map(|(_, session)| session);
         let idle = idle.filter(|session| session.has_write_lock());
         let idle = idle.map(|session| (&session.stopper().watch, session.databases(), false));
         let mut all = Vec::new();
@@ -110,7 +113,10 @@ impl Sql {
     /// The error for a session that has timed out waiting for a write lock, if a long-running
     /// statement or a large transaction holds the lock.
     pub fn lock_holder_error(&self, session: SessionId) -> Option<Error> {
-        let databases = self.sessions.get(&session)?.as_ref()?.databases();
+        let databases = match self.idle_session(session)? {
+            IdleSession::Bare(session) => [session.pool.database().clone()].into(),
+            IdleSession::Connected(session) => session.databases(),
+        };
         let is_wanted = |id| databases.iter().any(|wanted| wanted.id == id);
         let mut writers = self.off_loop.values().filter(|run| run.writes);
         let running = writers.find(|run| run.databases.iter().any(|at| is_wanted(at.id)));

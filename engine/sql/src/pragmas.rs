@@ -8,8 +8,11 @@
 //! documented effect is rejected with the reason.
 
 use crate::limits::cache_bytes_max;
+use crate::settings::number;
 use ringlite_changes::configuration::{Command, DELIVERED};
+use ringlite_syntax::literal::quoted;
 use ringlite_users::Permissions;
+use rusqlite::hooks::{AuthAction, AuthContext};
 
 /// The decision on a PRAGMA.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,6 +131,30 @@ pub(super) fn changes_session(name: &str, value: Option<&str>) -> bool {
     let is_of_database = is("user_version") || is("application_id") || Command::is_pragma(name);
     // A PRAGMA with a rule has no effect, affects memory only, or is rejected.
     sets(name, value) && rule_of(name).is_none() && !is_of_database
+}
+
+/// The value of a `PRAGMA cache_size` that sets the cache of the main database.
+pub(super) fn cache_size(context: &AuthContext<'_>) -> Option<i64> {
+    let AuthAction::Pragma {
+        pragma_name,
+        pragma_value,
+    } = context.action
+    else {
+        return None;
+    };
+    let is_main = (context.database_name).is_none_or(|it| it.eq_ignore_ascii_case("main"));
+    let value = pragma_value.filter(|_| is_main && pragma_name.eq_ignore_ascii_case("cache_size"));
+    value?.parse().ok()
+}
+
+/// The `PRAGMA optimize` that considers all tables, if the one with this mask does not. SQLite
+/// would choose those that the connection has queried, for whichever sessions.
+pub(super) fn optimize_all(schema: Option<&str>, mask: Option<&str>) -> Option<String> {
+    const DEFAULT_MASK: u64 = 0xfffe;
+    const ALL_TABLES: u64 = 0x10000;
+    let mask = mask.map_or(Some(DEFAULT_MASK), number)?;
+    let schema = schema.map(|it| quoted(it) + ".").unwrap_or_default();
+    (mask & ALL_TABLES == 0).then(|| format!("PRAGMA {schema}optimize({})", mask | ALL_TABLES))
 }
 
 /// Whether `PRAGMA name = value` switches `auto_vacuum` on.

@@ -1,11 +1,11 @@
-//! A read-only connection, for any thread.
+//! Read-only connections, for any thread.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use ringlite_replica::{
     DatabaseId, Error,
-    request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, StopReason},
+    request::{Batch, Nanoseconds, Outcome, Reply, SessionOptions, StatementResult, StopReason},
     rows::{RowBatch, Value},
 };
 use ringlite_statistics::RunningStatement;
@@ -14,13 +14,45 @@ use rusqlite::ffi;
 
 use super::RunLimits;
 use super::access::Access;
+use super::authorizer::Policy;
 use super::direct::Direct;
-use super::session::{ExpectedParameters, SqlSession, Stop, too_many_parameters};
+use super::schemas::SessionDatabase;
+pub use super::session::Spare;
+use super::session::{ExpectedParameters, Pool, Session, SqlSession, Stop, too_many_parameters};
 use super::settings::Environment;
 use super::watch::Stopper;
-use crate::memory::Reservation;
+use crate::memory::{Pressure, Reservation};
 
-/// A read-only connection, which sees the committed view.
+/// The read-only connections of a database, which see the committed view.
+pub struct ReaderPool(Arc<Pool>);
+
+impl ReaderPool {
+    /// It opens its connections on demand.
+    pub fn new(id: DatabaseId, database: &Database, environment: Environment) -> Self {
+        let policy = Policy {
+            page_bytes: database.page_size().bytes(),
+            vacuum_directory: None,
+            attaches_in: None,
+        };
+        let database = SessionDatabase::main(id, database);
+        let check_steps = RunLimits::default().check_steps;
+        Self(Pool::new(database, policy, check_steps, environment))
+    }
+
+    /// Starts a new session. Without `access` it runs for the node itself.
+    pub fn take(&self, access: Option<Access>) -> Result<Reader, Error> {
+        let session = Session::new(Arc::clone(&self.0), SessionOptions::default(), access);
+        let session = session.connect().map_err(|(_, error)| error)?;
+        Ok(Reader { session })
+    }
+
+    /// Removes the connections that are not in use. Dropping them closes them.
+    pub fn remove_spares(&self) -> Vec<Spare> {
+        self.0.remove_spares(usize::MAX)
+    }
+}
+
+/// A session on a read-only connection. Dropping it closes the connection.
 pub struct Reader {
     session: Box<SqlSession>,
 }
@@ -38,7 +70,14 @@ pub enum ReadFailure {
 }
 
 /// Stops a reader's statement from another thread.
+#[derive(Clone)]
 pub struct ReadStopper(Arc<Stopper>);
+
+impl PartialEq for ReadStopper {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
 
 impl ReadStopper {
     /// Ends the read snapshot. The read fails with "snapshot too old".
@@ -68,15 +107,16 @@ impl Reader {
         ReadStopper(Arc::clone(self.session.stopper()))
     }
 
-    /// Applies the environment that all sessions of the node share to a new reader.
-    pub fn follow(&mut self, environment: &Environment) -> Result<(), Error> {
-        self.session.set_environment(environment)
+    /// A session of the node itself, on a new connection without the application's functions.
+    pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {
+        ReaderPool::new(id, database, Environment::default()).take(None)
     }
 
-    /// Opens a read-only connection to a database.
-    pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {
-        let session = Box::new(SqlSession::connect_reader(id, database)?);
-        Ok(Self { session })
+    /// Ends the session, and returns the connection to its pool unless memory is short.
+    pub fn release(self) {
+        if Pressure::now() != Pressure::High {
+            drop(self.session.release());
+        }
     }
 
     /// Begins a transaction, for a thread that uses the reader exclusively.
@@ -91,17 +131,6 @@ impl Reader {
     /// Ends a transaction of [`Reader::begin`], and returns its reader.
     pub fn of(direct: &Direct) -> Option<Self> {
         direct.end_read().map(|session| Self { session })
-    }
-
-    /// Sets the user of later reads. `None` is the node itself.
-    pub fn run_for(&mut self, access: Option<Access>) {
-        self.session.stopper().watch.forget_stop();
-        self.session.run_for(access);
-    }
-
-    /// Whether it has no state of its own, so that other callers may reuse it.
-    pub fn is_as_new(&self) -> bool {
-        self.session.is_as_new()
     }
 
     /// Whether a rollback or the removal of the database has made it unusable.

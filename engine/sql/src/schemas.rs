@@ -7,11 +7,22 @@ use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
 
 /// A session's main database, or an attached one.
+#[derive(Clone)]
 pub(super) struct SessionDatabase {
     /// Its name in SQL.
     pub(super) schema: CString,
     pub(super) id: DatabaseId,
     pub(super) database: Database,
+}
+
+impl SessionDatabase {
+    pub(super) fn main(id: DatabaseId, database: &Database) -> Self {
+        Self {
+            schema: c"main".into(),
+            id,
+            database: database.clone(),
+        }
+    }
 }
 
 /// The schema names of a connection, with the main one first.

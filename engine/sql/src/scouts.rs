@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ringlite_replica::DatabaseId;
 use ringlite_replica::request::{SessionId, Source, Work};
 use ringlite_replica::rows::Value;
+use ringlite_syntax::statement_text::looks_like_lone_write;
 use ringlite_vfs::{ColdRange, Database, Scout};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
@@ -20,6 +21,8 @@ use super::watch::offload::value_bytes;
 use super::watch::{RunLimits, Watch};
 use super::{Sql, limits, text_functions};
 
+/// A longer text probably contains its values, and would be compiled for a single use.
+const TEXT_BYTES_MAX: usize = 1 << 10;
 /// A write with more bytes of parameters is not scouted, because they are copied for that.
 const PARAMETER_BYTES_MAX: usize = 4 << 10;
 /// A scout cannot leave the event loop. These limits keep each of its instructions short.
@@ -58,7 +61,7 @@ pub(super) struct TimedScout {
 }
 
 impl TimedScout {
-    fn connect(database: &Database) -> Option<Self> {
+    pub(super) fn connect(database: &Database) -> Option<Self> {
         let (mut scout, watch) = (database.connect_scout().ok()?, Watch::new());
         restrict(scout.connection(), &watch).ok()?;
         Some(Self { scout, watch })
@@ -161,30 +164,36 @@ impl Sql {
     /// A copy of work that has to wait for the write lock, if the holder of that lock has missed
     /// the page cache, and the work is one statement that any connection could run.
     pub fn write_to_scout(&self, session: SessionId, work: &Work) -> Option<WaitingWrite> {
-        let session = self.sessions.get(&session)?.as_ref()?;
-        let database = session.database_id;
+        let idle = self.idle_session(session)?;
+        let (session, database) = (idle.value(), idle.value().pool.database().id);
         let mut cold = self.off_loop.values().filter(|it| it.writes && it.is_cold);
         cold.find(|run| run.databases.iter().any(|at| at.id == database))?;
         let work = match work {
             Work::Recorded(recorded) => &recorded.work,
             work => work,
         };
-        let sql = session.shareable_write(work)?.sql;
-        let (positional, named) = match work {
-            Work::Execute(
-                Source::Prepared { parameters, .. } | Source::Text { parameters, .. },
-            ) => (parameters, &[][..]),
-            Work::Batch(batch) => (
-                &batch.statements[0].parameters,
-                &batch.statements[0].named[..],
-            ),
+        let (sql, positional, named) = match work {
+            Work::Execute(Source::Prepared {
+                statement,
+                parameters,
+            }) => (session.prepared.get(*statement).ok()?, parameters, &[][..]),
+            Work::Execute(Source::Text {
+                sql, parameters, ..
+            }) => (sql, parameters, &[][..]),
+            Work::Batch(batch) => match &*batch.statements {
+                [one] => (&one.sql, &one.parameters, &one.named[..]),
+                _ => return None,
+            },
             _ => return None,
         };
+        if idle.has_state() || sql.len() > TEXT_BYTES_MAX || !looks_like_lone_write(sql) {
+            return None;
+        }
         let named_bytes = named.iter().map(|(name, it)| name.len() + value_bytes(it));
         let bytes: usize = positional.iter().map(value_bytes).chain(named_bytes).sum();
         (bytes <= PARAMETER_BYTES_MAX).then(|| WaitingWrite {
             database,
-            sql,
+            sql: Arc::clone(sql),
             positional: positional.clone(),
             named: named.to_vec(),
         })
@@ -193,9 +202,7 @@ impl Sql {
     /// Runs a write without any effect, up to the first page that is not cached, and returns the
     /// place of that page. It takes at most a run's time on the event loop.
     pub fn scout(&mut self, write: &WaitingWrite) -> Option<ColdRange> {
-        let database = self.databases.get(&write.database)?;
-        let connect = || TimedScout::connect(database);
-        let scout = self.writers.scout(write.database, connect)?;
-        scout.run(write, &self.limits)
+        let pool = self.pools.get(&write.database)?.upgrade()?;
+        pool.with_scout(|scout| scout.run(write, &self.limits))
     }
 }

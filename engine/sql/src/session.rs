@@ -1,14 +1,13 @@
-//! A session: its SQLite connection, statements, running query and open transaction.
+//! A session on a connection: its running query and its open transaction.
 //!
 //! [`SqlSession`] only coordinates. Each of its parts has its own module and private state, and
 //! gets its dependencies as parameters. The coordinating code is in:
 //!
 //! - this file, which dispatches a run's work;
+//! - `pool.rs`, which joins a [`Session`] and a connection, and separates them;
 //! - `execution.rs` and `batch.rs`, for single statements, scripts, queries and batches;
 //! - `first_step.rs`, through which every statement of a client starts;
-//! - `exclusive.rs`, for threads that have the session to themselves;
-//! - `shared_writer.rs`, for statements on the connection that all sessions share;
-//! - `suspension.rs`, for idle sessions without a connection.
+//! - `exclusive.rs`, for threads that have the session to themselves.
 
 mod adoption;
 mod attached;
@@ -25,48 +24,48 @@ mod execution;
 mod exposure;
 mod first_step;
 mod marks;
+mod own_state;
 mod permissions;
+mod pool;
 mod prepared;
 mod read_validation;
 mod rebuild;
 mod recording;
 mod replay;
+mod request_scope;
 mod savepoint;
-mod shared_writer;
+mod script;
 mod statement_cache;
-mod suspension;
+mod statistics;
+mod value;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
 use attached::Attachments;
 use change_capture::ChangeCapture;
-use configuration::Configuration;
 use connection::SessionConnection;
 use cursor::Cursor;
 use deletion::Deletion;
 pub(super) use exclusive::Running;
 pub use exclusive::{ExpectedParameters, managed_transaction_error};
-use permissions::PermissionChecks;
+use pool::Cached;
+pub use pool::Spare;
+pub(super) use pool::{IdleSession, Pool};
 use read_validation::ReadValidation;
 use rebuild::Rebuilds;
 use recording::Recording;
 use ringlite_replica::{
-    DatabaseId, Error, ShardPlace,
-    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionCounts, SessionOptions, Work},
+    Error,
+    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionCounts, Work},
 };
-use ringlite_vfs::Database;
 use rusqlite::ffi;
 use statement_cache::Statements;
-pub(super) use suspension::SuspendedSession;
+pub(super) use value::Session;
 
-use super::access::Access;
-use super::authorizer::Policy;
 use super::schemas::SessionDatabase;
-use super::settings::{Environment, Settings};
-use super::watch::{RunLimits, Stopper};
-use super::writers::User;
+use super::settings::Settings;
+use super::watch::Stopper;
 
 /// The number of rows, and of their bytes, between two checks whether the run must pause or stop.
 const PAUSE_ROWS: usize = 64;
@@ -84,7 +83,9 @@ impl From<Error> for Stop {
     }
 }
 
-/// A session with its connection. Dropping it rolls back its transaction.
+/// A session with a connection. Dropping it rolls back its transaction, and closes the connection.
+///
+/// Only `session` and the parts of [`Cached`] outlast [`SqlSession::release`].
 pub(super) struct SqlSession {
     /// The running query.
     cursor: Option<Cursor>,
@@ -94,120 +95,67 @@ pub(super) struct SqlSession {
     reads: ReadValidation,
     deletion: Deletion,
     recording: Recording,
-    configuration: Configuration,
-    capture: ChangeCapture,
     rebuilds: Rebuilds,
-    statements: Statements,
-    /// The session's counts while the shared writer runs its statements. Its own connection then
-    /// has no state, and is not touched: with many sessions, each access would be a cache miss.
-    delegated: Option<SessionCounts>,
-    /// Whether it is the shared writer of its database.
-    pub(super) is_writer: bool,
-    /// Whether one of its queries has kept the shared writer beyond one step of the event loop.
-    pub(super) has_long_reads: bool,
-    /// Whether an application thread was the last to use it.
+    /// Whether an application thread is using it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
-    /// Whether its last run has ended to wait for the write lock.
-    pub(super) waits_for_lock: bool,
     /// The time of its last use, unless it has dropped its caches since.
     pub(super) cached_since: Option<Instant>,
-    /// If the rows of its run count in the memory budget: those that are not delivered yet.
-    pub(super) rows_memory: Option<crate::memory::Reservation>,
-    /// Keeps the database's shared writer open.
-    pub(super) user: Option<User>,
-    /// The account for which it runs. `None` for the node itself.
-    pub(super) access: Option<Access>,
-    permissions: PermissionChecks,
-    // After the parts that hold statements, so that it is dropped last.
-    connection: SessionConnection,
-    pub(super) database_id: DatabaseId,
-    options: SessionOptions,
+    capture: ChangeCapture,
+    statements: Statements,
+    // After the parts that hold statements, so that it is dropped after them.
+    connection: Box<SessionConnection>,
+    pub(super) session: Box<Session>,
 }
 
 impl SqlSession {
-    pub(super) fn connect(
-        id: DatabaseId,
-        database: &Database,
-        options: SessionOptions,
-        check_steps: i32,
-        vacuum_directory: Option<Arc<Path>>,
-        place: ShardPlace,
-    ) -> Result<Self, Error> {
-        let policy = Policy {
-            page_bytes: database.page_size().bytes(),
-            vacuum_directory,
-            attaches_in: Some(place),
-        };
-        let connection = SessionConnection::open(id, database, policy, check_steps)?;
-        Ok(Self::new(connection, id, options))
-    }
-
-    /// Opens a read-only session that sees only committed data.
-    pub(super) fn connect_reader(id: DatabaseId, database: &Database) -> Result<Self, Error> {
-        let policy = Policy {
-            page_bytes: database.page_size().bytes(),
-            vacuum_directory: None,
-            attaches_in: None,
-        };
-        let check_steps = RunLimits::default().check_steps;
-        let connection = SessionConnection::open(id, database, policy, check_steps)?;
-        Ok(Self::new(connection, id, SessionOptions::default()))
-    }
-
-    fn new(connection: SessionConnection, id: DatabaseId, options: SessionOptions) -> Self {
+    fn new(session: Box<Session>, cached: Cached) -> Self {
         Self {
             cursor: None,
             was_outside: false,
             attachments: Attachments::default(),
-            reads: ReadValidation::new(options.repeats_reads),
+            reads: ReadValidation::new(session.options.repeats_reads),
             deletion: Deletion::default(),
             recording: Recording::default(),
-            configuration: Configuration::default(),
-            capture: ChangeCapture::default(),
             rebuilds: Rebuilds::default(),
-            statements: Statements::new(),
-            delegated: None,
-            is_writer: false,
-            has_long_reads: false,
             was_borrowed: false,
             was_exposed: false,
-            waits_for_lock: false,
-            cached_since: Some(Instant::now()),
-            rows_memory: None,
-            user: None,
-            access: None,
-            permissions: PermissionChecks::default(),
-            connection,
-            database_id: id,
-            options,
+            cached_since: None,
+            capture: cached.capture,
+            statements: cached.statements,
+            connection: cached.connection,
+            session,
         }
     }
 
-    /// Gives a new session the environment that all sessions of its shard share.
-    pub(super) fn set_environment(&mut self, environment: &Environment) -> Result<(), Error> {
-        self.connection.set_environment(environment)
+    fn into_parts(self) -> (Box<Session>, Cached) {
+        let cached = Cached {
+            statements: self.statements,
+            capture: self.capture,
+            connection: self.connection,
+        };
+        (self.session, cached)
     }
 
     /// Replaces all settings of the connection.
     pub(super) fn set_settings(&mut self, wanted: &Settings) -> Result<(), Error> {
-        self.configuration.replace(&self.connection, wanted)
+        self.session.configuration.replace(&self.connection, wanted)
     }
 
-    /// Sets the account for which the session runs. `None` is the node itself.
-    pub(super) fn run_for(&mut self, access: Option<Access>) {
-        if self.access.as_ref().map(Access::account) == access.as_ref().map(Access::account) {
-            return (self.permissions).refresh(&self.connection, self.access.as_ref());
-        }
-        self.access = access;
-        self.permissions
-            .reload(&self.connection, self.access.as_ref());
+    /// Makes the session continue from these counts, for a new client.
+    pub(super) fn set_counts(&mut self, counts: SessionCounts) {
+        self.session.configuration.forget_use();
+        self.connection.set_counts(counts);
     }
 
     /// Whether the open transaction has used a permission that has since been revoked.
     pub(super) fn has_used_revoked_permission(&self) -> bool {
-        let is_revoked = |access| self.permissions.has_used_revoked(&self.connection, access);
-        self.in_transaction() && self.access.as_ref().is_some_and(is_revoked)
+        let is_revoked = |access| {
+            self.session
+                .permissions
+                .has_used_revoked(&self.connection, access)
+        };
+        self.in_transaction() && self.session.access.as_ref().is_some_and(is_revoked)
     }
 
     /// The handle with which other threads stop the session's runs.
@@ -218,7 +166,7 @@ impl SqlSession {
     /// Makes the next run record its progress as this tagged write. Returns the work to run.
     pub(super) fn record(&mut self, recorded: RecordedWork) -> Work {
         self.recording
-            .set_write(&self.connection, self.access.as_ref(), recorded)
+            .set_write(&self.connection, self.session.access.as_ref(), recorded)
     }
 
     /// Runs one unit of work, within the limits that were given to the session's watch.
@@ -240,21 +188,22 @@ impl SqlSession {
         self.attachments.begin_run();
         self.reads.begin_run();
         self.deletion.begin_run();
-        self.permissions
-            .refresh(&self.connection, self.access.as_ref());
+        self.session
+            .permissions
+            .refresh(&self.connection, self.session.access.as_ref());
     }
 
     fn run_work(&mut self, mut work: Work) -> Outcome {
         if let Work::Batch(batch) = &mut work
             && let Some(counts) = batch.counts.take()
         {
-            self.connection.set_counts(counts);
+            self.set_counts(counts);
         }
         if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
             if let Err(error) = self.end_query() {
                 return Outcome::Failed(error);
             }
-            let access = self.access.as_ref();
+            let access = self.session.access.as_ref();
             if let Some(outcome) = self
                 .recording
                 .begin_run(&self.connection, access, &mut work)
@@ -305,7 +254,7 @@ impl SqlSession {
 
     /// Whether a WAL rollback, or the removal of the database, has invalidated the connection.
     pub(super) fn is_ended(&self) -> bool {
-        ringlite_vfs::is_ended(self.connection.sqlite(), "main")
+        self.connection.is_ended()
     }
 
     /// The state of the connection after a run.

@@ -1,8 +1,7 @@
 //! The PRAGMAs that belong to a session and affect results, as a value.
 //!
-//! A session uses more than one SQLite connection: the shared writer, readers, one for each
-//! transaction of the Rust API, and a new one after a change of leaders. [`Settings`] carries its
-//! PRAGMAs from one connection to the next.
+//! A session uses many SQLite connections, on more than one node. [`Settings`] carries its PRAGMAs
+//! from one to the next.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -348,7 +347,7 @@ fn is_true(word: &str) -> bool {
     leading.is_ok_and(|number| number != 0) || words.any(|known| known.eq_ignore_ascii_case(word))
 }
 
-fn number(word: &str) -> Option<u64> {
+pub(super) fn number(word: &str) -> Option<u64> {
     let (digits, radix) = digits(word);
     u64::try_from(i64::from_str_radix(digits, radix).ok()?).ok()
 }

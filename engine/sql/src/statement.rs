@@ -11,7 +11,7 @@ mod internal;
 mod rows;
 mod vacuum;
 
-use std::cell::{Cell, OnceCell};
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use ringlite_statistics::Meter;
 use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};
-use super::authorizer::{self, Call, Denial, Kind, Observed};
+use super::authorizer::{self, Call, Denial, Observed};
 use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
@@ -80,7 +80,7 @@ pub(super) struct Statement {
     parameters: u32,
     /// The positions of the parameters that are bound to a TEXT or BLOB.
     bound_buffers: Vec<c_int>,
-    kind: Kind,
+    is_readonly: bool,
     returns_rows: bool,
     special: Option<Special>,
     is_write_of_rows: bool,
@@ -90,7 +90,7 @@ pub(super) struct Statement {
     is_outdated: bool,
     optimizes: bool,
     is_costly: bool,
-    is_lone_read: bool,
+    analyzed: Vec<Box<str>>,
     creates_view: bool,
     grows_connection: bool,
     switches_auto_vacuum_on: Option<Box<str>>,
@@ -98,7 +98,6 @@ pub(super) struct Statement {
     control: Option<Control>,
     is_pragma: bool,
     memory_bytes: Option<usize>,
-    shared_text: OnceCell<Option<Arc<str>>>,
     /// Its columns, with the value of [`Statement::recompilations`] when they were read.
     columns: Cell<Option<(c_int, Arc<[Column]>)>>,
     needs: Needs,
@@ -153,7 +152,7 @@ impl Statement {
             connection: Rc::clone(connection),
             parameters: u32::try_from(parameters).unwrap_or(0),
             bound_buffers: Vec::new(),
-            kind: observed.kind(readonly, is_write_of_rows),
+            is_readonly: readonly && !observed.optimizes,
             // A PRAGMA may have columns but no rows, and so may an ALTER that checks constraints.
             // Virtual tables also compile PRAGMAs on first use.
             returns_rows: columns > 0 && (is_write_of_rows || readonly && !observed.is_pragma),
@@ -165,7 +164,7 @@ impl Statement {
             is_outdated: false,
             optimizes: observed.optimizes,
             is_costly: observed.is_costly,
-            is_lone_read: readonly && observed.is_silent() && !observed.touches_connection,
+            analyzed: observed.analyzed,
             creates_view: observed.creates_view,
             grows_connection: observed.grows_connection,
             switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
@@ -173,7 +172,6 @@ impl Statement {
             control: observed.control,
             is_pragma: observed.is_pragma,
             memory_bytes: None,
-            shared_text: OnceCell::new(),
             columns: Cell::default(),
             special: observed.special,
             needs: observed.needs,
@@ -184,15 +182,26 @@ impl Statement {
             is_internal: call == Call::Internal,
             call: None,
         };
-        // A user who has lost all permissions must still be able to release the write lock.
-        if call == Call::Prepare && statement.control != Some(Control::RollBack) {
+        if let Some(all) = observed.optimize_all.filter(|_| !statement.explains()) {
+            return Ok((Self::prepare_as(call, connection, &all)?.0, consumed));
+        }
+        if call == Call::Prepare {
             if is_vacuum {
                 statement.add_vacuum_needs()?;
             }
-            authorizer::check(connection, &mut statement.needs)?;
-            statement.inspect(call).map_err(explained)?;
+            statement.check_permissions()?;
         }
         Ok((Some(statement), consumed))
+    }
+
+    /// Checks that the connection's current user may run it.
+    pub(super) fn check_permissions(&mut self) -> Result<(), Error> {
+        // A user who has lost all permissions must still be able to release the write lock.
+        if self.control == Some(Control::RollBack) {
+            return Ok(());
+        }
+        authorizer::check(&self.connection, &mut self.needs)?;
+        self.inspect(Call::Prepare).map_err(explained)
     }
 
     /// Its memory use. SQLite walks the whole statement to measure that, so the result is cached
@@ -234,7 +243,7 @@ impl Statement {
 
     /// Whether it changes no database.
     pub(super) fn is_readonly(&self) -> bool {
-        self.kind.is_readonly
+        self.is_readonly
     }
 
     /// Whether it is a query, or a write with a RETURNING clause.
@@ -242,15 +251,10 @@ impl Statement {
         self.returns_rows
     }
 
-    /// Whether its program never checks if the schema has changed since its compilation. That is
-    /// true of a PRAGMA, and of an EXPLAIN, which even holds pointers into SQLite's cached schema.
-    fn trusts_schema(&self) -> bool {
-        self.is_pragma || self.explains()
-    }
-
-    /// Recompiles it, if SQLite would not do so automatically after a schema change.
+    /// Recompiles a PRAGMA, which SQLite applies or evaluates when it compiles it, and an EXPLAIN,
+    /// which holds pointers into SQLite's cached schema.
     pub(super) fn renew(&mut self) -> Result<(), Error> {
-        match self.trusts_schema() {
+        match self.is_pragma || self.explains() {
             true => self.recompile(),
             false => Ok(()),
         }
@@ -265,7 +269,7 @@ impl Statement {
                 // This may become known only in a step, which would then be rejected and retried
                 // forever.
                 renewed.optimizes = true;
-                renewed.kind.is_readonly = false;
+                renewed.is_readonly = false;
             }
             renewed.call = self.call.take();
             *self = renewed;
@@ -281,6 +285,11 @@ impl Statement {
     /// Whether it may call `optimize`, which runs writing statements of its own.
     pub(super) fn optimizes(&self) -> bool {
         self.optimizes
+    }
+
+    /// The schemas whose statistics it renews. Those of a `PRAGMA optimize` are known once it ran.
+    pub(super) fn analyzed(&self) -> &[Box<str>] {
+        &self.analyzed
     }
 
     /// Whether it may change what a name refers to: it writes, and is neither an INSERT, UPDATE or
@@ -349,17 +358,6 @@ impl Statement {
         self.is_write_of_rows
     }
 
-    /// Whether it is a *lone write*: an INSERT, UPDATE or DELETE that depends only on the database
-    /// and the change counts, so that any connection can run it.
-    pub(super) fn is_lone_write(&self) -> bool {
-        self.kind.is_lone_write
-    }
-
-    /// The same for a query that is not known to be slow.
-    pub(super) fn is_lone_read(&self) -> bool {
-        self.is_lone_read && self.is_readonly() && !self.is_costly && !self.explains()
-    }
-
     /// Whether one of its triggers calls `changes()` after a write by a trigger.
     pub(super) fn triggers_read_changes(&self) -> bool {
         self.triggers_read_changes
@@ -380,15 +378,17 @@ impl Statement {
         self.uses_session_state
     }
 
-    /// Whether the last step was rejected because the statement's [`Kind`] no longer holds. From
-    /// now on it is treated as a statement that may do anything.
+    /// Whether the last step was rejected because the statement may write after all. From now on it
+    /// counts as a write.
     pub(super) fn take_outdated(&mut self) -> bool {
         let is_outdated = std::mem::take(&mut self.is_outdated);
-        if is_outdated {
-            self.kind = Kind::default();
-            self.triggers_read_changes = true;
-        }
+        self.is_readonly &= !is_outdated;
         is_outdated
+    }
+
+    fn step_call(&self) -> Call {
+        let is_readonly = self.is_readonly;
+        Call::Step { is_readonly }
     }
 
     /// Whether it needs a recompilation. After a failed step, this means that nothing has run: the
@@ -409,12 +409,6 @@ impl Statement {
         // SAFETY: the statement is live, and so is its text, which is copied here.
         let text = unsafe { CStr::from_ptr(ffi::sqlite3_sql(self.raw)) };
         text.to_str().ok().map(Arc::from)
-    }
-
-    /// Its text, if that has at most `bytes_max` bytes. The result is kept for later calls.
-    pub(super) fn shared_text(&self, bytes_max: usize) -> Option<Arc<str>> {
-        let short = || self.text().filter(|text| text.len() <= bytes_max);
-        self.shared_text.get_or_init(short).clone()
     }
 
     /// The declared types of its columns; empty for expressions.
@@ -439,7 +433,7 @@ impl Statement {
         if self.is_internal || !self.is_expired() {
             return Ok(());
         }
-        let call = Call::Step(self.kind);
+        let call = self.step_call();
         self.inspection = None;
         match self.program(call) {
             Ok(_) => self.inspect(call).map_err(explained),
@@ -453,7 +447,7 @@ impl Statement {
         let call = match self.special {
             _ if self.is_internal => Call::Internal,
             Some(_) => Call::Attach,
-            None => Call::Step(self.kind),
+            None => self.step_call(),
         };
         let mut stepped = self.step_checked(call);
         if let Err((error, None)) = &stepped
@@ -520,7 +514,11 @@ impl Statement {
     fn note_recompiled(&mut self, observed: &Observed) {
         self.optimizes |= observed.optimizes;
         self.is_costly |= observed.is_costly;
-        self.is_lone_read &= !observed.touches_connection;
+        for schema in &observed.analyzed {
+            if !self.analyzed.contains(schema) {
+                self.analyzed.push(schema.clone());
+            }
+        }
         self.selects |= observed.selects;
         self.modified.add_all(&observed.modified);
         if !self.is_readonly() || self.optimizes {
@@ -614,9 +612,8 @@ fn compile(
         (attempts.find(|(code, _)| *code != ffi::SQLITE_SCHEMA)).unwrap_or_else(&mut prepare)
     };
     let (mut code, mut observed) = attempt();
-    // The cached schema may be outdated. The text may be valid for the current one, and a PRAGMA
-    // that describes a table uses the cached one without checking it.
-    if code == ffi::SQLITE_ERROR || observed.is_pragma && call == Call::Prepare {
+    // The cached schema may be outdated, and the text may be valid for the current one.
+    if code == ffi::SQLITE_ERROR {
         renew_schema(connection);
         (code, observed) = attempt();
     }
@@ -646,13 +643,13 @@ fn explained((error, denial): Failure) -> Error {
 
 /// Makes SQLite discard its cached schema if that is outdated. SQLite checks this only when a name
 /// is not found, and no table can have this reserved name. A query would not do, because within a
-/// transaction it would take a snapshot.
-pub(super) fn renew_schema(connection: &Connection) {
+/// transaction it would keep its snapshot. Returns whether SQLite has got as far as that check.
+pub(super) fn renew_schema(connection: &Connection) -> bool {
     let probe = c"SELECT 1 FROM sqlite_missing";
     let mut raw = std::ptr::null_mut();
     // SAFETY: the connection is open, the text is NUL-terminated, and the pointer for the tail may
     // be null. The compilation fails, so there is no statement to finalize.
-    authorizer::observe(connection, Call::Internal, || unsafe {
+    let (code, _) = authorizer::observe(connection, Call::Internal, || unsafe {
         ffi::sqlite3_prepare_v2(
             connection.handle(),
             probe.as_ptr(),
@@ -661,6 +658,7 @@ pub(super) fn renew_schema(connection: &Connection) {
             std::ptr::null_mut(),
         )
     });
+    code == ffi::SQLITE_ERROR
 }
 
 /// # Safety

@@ -1,11 +1,12 @@
 mod changes;
 mod extensions;
+mod hand_over;
 mod idle;
 mod interrupts;
 mod read_validation;
+mod requests;
 mod schema;
 mod scouts;
-mod shared_reads;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
@@ -381,7 +382,7 @@ fn a_write_whose_commit_fails_reports_the_error() {
         let code = rusqlite::ffi::SQLITE_CONSTRAINT_FOREIGNKEY;
         matches!(outcome, Outcome::Failed(error) if error.code() == code)
     };
-    let written = query(&mut sql, insert, 1);
+    let written = query(&mut sql, insert, 999);
     assert!(is_rejected(&written), "{written:?}");
     let limit = RowLimit::Batches { bytes: 1 };
     let source = text(insert);
@@ -412,6 +413,19 @@ fn two_sessions() -> (tempfile::TempDir, Sql) {
                   CREATE TRIGGER logs AFTER INSERT ON t BEGIN INSERT INTO log VALUES (new.a); END";
     execute(&mut sql, schema);
     (directory, sql)
+}
+
+/// The first value of a query, or its error, as text.
+fn first_value(sql: &mut Sql, session: SessionId, query: &str) -> String {
+    match run_as(sql, session, Work::query(query, Vec::new())) {
+        Outcome::Reply(Reply::Rows(batch)) => match batch.rows.concat().first() {
+            Some(Value::Integer(number)) => number.to_string(),
+            Some(Value::Text(text)) => text.clone(),
+            other => format!("{other:?}"),
+        },
+        Outcome::Failed(error) => error.to_string(),
+        other => panic!("{other:?}"),
+    }
 }
 
 fn counts(sql: &mut Sql, session: SessionId) -> Vec<Value> {
@@ -626,31 +640,6 @@ fn changes_in_a_view_reports_the_sessions_writes() {
 }
 
 #[test]
-fn common_driver_pragmas_do_not_disable_the_shared_writer() {
-    let (_directory, mut sql) = two_sessions();
-    let mut shares = |statement: &str| {
-        run_as(&mut sql, SESSION, Work::Execute(text(statement)));
-        let session = sql.sessions[&SESSION].as_ref().unwrap();
-        session
-            .shareable_write(&Work::Execute(text("DELETE FROM t")))
-            .is_some()
-    };
-    for statement in [
-        "PRAGMA foreign_keys = ON",
-        "PRAGMA journal_mode = WAL",
-        "PRAGMA synchronous = NORMAL",
-        "PRAGMA busy_timeout = 5000",
-        "PRAGMA cache_size = 2000",
-        "PRAGMA mmap_size = 134217728",
-        "PRAGMA table_info(t)",
-        "PRAGMA user_version = 3",
-    ] {
-        assert!(shares(statement), "{statement}");
-    }
-    assert!(!shares("PRAGMA recursive_triggers = ON and more"));
-}
-
-#[test]
 fn a_write_to_a_virtual_table_is_counted() {
     let (_directory, mut sql) = two_sessions();
     let tables = "CREATE VIRTUAL TABLE four USING fts4(a); CREATE VIRTUAL TABLE five USING fts5(a);
@@ -714,9 +703,9 @@ fn the_state_of_a_sessions_connection_applies_to_its_writes() {
 }
 
 #[test]
-fn sessions_use_a_new_shared_writer_after_a_rollback() {
+fn sessions_use_new_connections_after_a_rollback() {
     let (_directory, mut sql) = two_sessions();
-    // A session that stays open while the others close keeps the shared writer alive.
+    // A session that stays open while the others close keeps the pool alive.
     let stays = Work::Connect {
         database: id(1),
         options: SessionOptions::default(),
@@ -727,14 +716,7 @@ fn sessions_use_a_new_shared_writer_after_a_rollback() {
         for session in [SESSION, OTHER] {
             let insert = text("INSERT INTO t (b) VALUES (NULL)");
             let request = RequestId { session, serial: 1 };
-            let prepared = sql.prepare_run(request, Work::Execute(insert), MayWrite::OnEventLoop);
-            let Ok((connection, work)) = prepared.map_err(|ran| ran.outcome) else {
-                panic!("the session exists");
-            };
-            assert!(connection.is_writer);
-            let databases = connection.databases();
-            let finished = run::run_to_end(connection, work);
-            let ran = sql.finish(request, finished, &databases);
+            let ran = sql.run(request, Work::Execute(insert), MayWrite::OnEventLoop);
             assert!(!ran.captures.is_empty());
         }
         assert_eq!(count(&mut sql, "t"), Value::Integer(2), "round {round}");

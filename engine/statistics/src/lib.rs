@@ -8,4 +8,4 @@ mod totals;
 mod tracker;
 
 pub use totals::{Meter, StatementTotal, Totals};
-pub use tracker::{CallEnd, RunningStatement, Tracker};
+pub use tracker::{CallEnd, Postponed, RunningStatement, Tracker};

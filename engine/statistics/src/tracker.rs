@@ -1,7 +1,7 @@
 //! The statement that a connection is running, and the accounting of its calls.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_runtime::lock;
@@ -69,6 +69,31 @@ pub struct CallEnd {
     pub may_commit: bool,
 }
 
+/// A call that waits for the write lock. It may continue on another connection.
+pub struct Postponed {
+    meter: Meter,
+    since: Instant,
+}
+
+impl Postponed {
+    /// How long a request that now has the write lock has waited for it.
+    pub fn wait(postponed: Option<Self>, received_at: Instant) -> Duration {
+        (postponed.map_or(received_at, |it| it.since.max(received_at))).elapsed()
+    }
+
+    /// Counts it as a call, if it belongs to a request that has timed out.
+    pub fn fail(mut self, received_at: Instant, totals: &Totals, database: &str) {
+        if self.since >= received_at {
+            let sample = Sample {
+                calls: 1,
+                lock_wait: self.since.elapsed(),
+                ..Sample::default()
+            };
+            totals.add(&database.into(), &mut self.meter, sample);
+        }
+    }
+}
+
 #[derive(Default)]
 struct State {
     /// The number of calls that have begun and not ended. An application can nest them.
@@ -80,8 +105,7 @@ struct State {
     id: Option<u64>,
     /// How long the next call has waited for the write lock.
     lock_wait: Duration,
-    /// The last statement that had to wait for the write lock, and since when.
-    postponed: Option<(Meter, Instant)>,
+    postponed: Option<Postponed>,
     /// The writing statements of the open transaction, with the rows that they have changed.
     writers: Vec<(Meter, u64)>,
 }
@@ -89,16 +113,16 @@ struct State {
 /// Tracks the calls of one connection. Other threads lock it only to list or cancel a statement.
 pub struct Tracker {
     database: Arc<str>,
-    totals: OnceLock<Arc<Totals>>,
+    totals: Option<Arc<Totals>>,
     state: Mutex<State>,
 }
 
 impl Tracker {
-    /// A tracker for a connection to this database.
-    pub fn new(database: &str) -> Self {
+    /// A tracker for a connection to this database, whose calls count in `totals`.
+    pub fn new(database: &str, totals: Option<Arc<Totals>>) -> Self {
         Self {
             database: database.into(),
-            totals: OnceLock::new(),
+            totals,
             state: Mutex::default(),
         }
     }
@@ -108,17 +132,12 @@ impl Tracker {
         &self.database
     }
 
-    /// Makes later calls count in `totals`.
-    pub fn count_in(&self, totals: &Arc<Totals>) {
-        self.totals.get_or_init(|| Arc::clone(totals));
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 
     fn add(&self, meter: &mut Meter, sample: Sample) {
-        if let Some(totals) = self.totals.get() {
+        if let Some(totals) = &self.totals {
             totals.add(&self.database, meter, sample);
         }
     }
@@ -191,31 +210,21 @@ impl Tracker {
         if !sample.lock_wait.is_zero() {
             self.add(meter, sample);
         }
-        state.postponed = Some((meter.clone(), Instant::now()));
+        state.postponed = Some(Postponed {
+            meter: meter.clone(),
+            since: Instant::now(),
+        });
     }
 
-    /// How long a request that now has the write lock has waited for it.
-    pub fn end_lock_wait(&self, received_at: Instant) -> Duration {
-        let postponed_at = self.lock().postponed.take().map(|(_, at)| at);
-        (postponed_at.map_or(received_at, |at| at.max(received_at))).elapsed()
+    /// The last call that was withdrawn, unless it has been taken.
+    pub fn take_postponed(&self) -> Option<Postponed> {
+        self.lock().postponed.take()
     }
 
     /// Attributes a wait for the write lock to the next call.
     pub fn set_lock_wait(&self, time: Duration) {
         if !time.is_zero() {
             self.lock().lock_wait = time;
-        }
-    }
-
-    /// Counts the call of a request that has timed out waiting for the write lock.
-    pub fn fail_lock_wait(&self, received_at: Instant) {
-        if let Some((mut meter, at)) = self.lock().postponed.take_if(|(_, at)| *at >= received_at) {
-            let sample = Sample {
-                calls: 1,
-                lock_wait: at.elapsed(),
-                ..Sample::default()
-            };
-            self.add(&mut meter, sample);
         }
     }
 
@@ -272,7 +281,7 @@ mod tests {
 
     #[test]
     fn an_id_does_not_cancel_a_later_statement() {
-        let (tracker, mut meter) = (Tracker::new("app"), Meter::new("a"));
+        let (tracker, mut meter) = (Tracker::new("app", None), Meter::new("a"));
         tracker.begin(&meter, Instant::now() - LISTED_TIME, 0, false);
         let id = tracker.describe(None).unwrap().id;
         assert!(tracker.stop_if_running(id, || {}));
@@ -285,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_lock_holder_keeps_its_id_for_its_transaction() {
-        let (tracker, mut meter) = (Tracker::new("app"), Meter::new("a"));
+        let (tracker, mut meter) = (Tracker::new("app", None), Meter::new("a"));
         let ids = [false, true].map(|has_write_lock| {
             tracker.begin(&meter, Instant::now(), 0, has_write_lock);
             tracker.end(&mut meter, ended());

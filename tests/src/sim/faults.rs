@@ -146,8 +146,8 @@ impl Cluster {
         if let Some(process) = &mut self.nodes[at].process
             && self.now.is_multiple_of(MEMORY_SHORTAGE_INTERVAL)
         {
-            let suspended = process.databases.sql.release_idle_connections();
-            self.tally.add(Kind::SessionSuspended, suspended as u64);
+            let released = process.databases.sql.release_idle_connections();
+            self.tally.add(Kind::ConnectionReleased, released as u64);
             let rested = process.databases.sql.rest_all_idle_databases();
             self.tally.add(Kind::DatabaseRested, rested as u64);
         }

@@ -105,7 +105,7 @@ kinds! {
     SessionCommitted "transactions committed through the client machine",
     RestRejected "statements rejected after their transaction's rollback",
     BorrowedConnection "transactions in threads of the program",
-    SessionSuspended "idle sessions whose connections were closed",
+    ConnectionReleased "idle connections that were closed or trimmed",
     DatabaseRested "idle databases whose WAL indexes were freed",
     ReadInThread "reads in threads of the program",
     ReadBesideStandstill "of these, while the core stood still",

@@ -100,7 +100,8 @@ pub(super) async fn deliver(
     let mut cancelled = None;
     if group[0].can_merge {
         let body = merging::merge(group.iter().map(|write| &write.body));
-        match run(http, &group[0], body, true).await {
+        let options = merging::options(group.iter().map(|write| write.statement_count));
+        match run(http, &group[0], body, Some(&options)).await {
             Outcome::Done => return vec![None; group.len()],
             Outcome::Lost(Loss::Unknown) => {
                 unknown(group.len());
@@ -123,7 +124,7 @@ pub(super) async fn deliver(
             Some((statement, message)) if has(statement) => {
                 Outcome::Cancelled { statement, message }
             }
-            _ => run(http, write, write.body.clone(), false).await,
+            _ => run(http, write, write.body.clone(), None).await,
         };
         match &outcome {
             Outcome::Invalid(message) | Outcome::Cancelled { message, .. } => {
@@ -146,13 +147,13 @@ pub(super) async fn deliver(
     losses
 }
 
-/// Sends `body` with the options of `write` until it is executed, however long that takes.
-async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> Outcome {
+/// Sends `body` with the options of `write` until it is executed, however long that takes. A
+/// merged request has further options.
+async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, merged: Option<&str>) -> Outcome {
     if body.is_empty() {
         return Outcome::Done;
     }
-    let transaction = if is_merged { "&transaction" } else { "" };
-    let query = format!("{}{transaction}", write.options);
+    let query = format!("{}{}", write.options, merged.unwrap_or_default());
     let kind = match write.is_text {
         true => "text/plain",
         false => "application/json",
@@ -197,7 +198,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
             // Only a merged write is known to be one transaction, which has been rolled back.
             Outcome::Lost(Loss::Failed(_, message))
-                if is_merged && lacks_memory_for_now(&message, &mut short_since) =>
+                if merged.is_some() && lacks_memory_for_now(&message, &mut short_since) =>
             {
                 executor::sleep(RETRY_FOR_MEMORY_AFTER).await;
             }

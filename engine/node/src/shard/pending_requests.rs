@@ -354,7 +354,7 @@ impl Shard {
                 leader: self.leader(),
             }),
             Err(error) if error.kind() == ErrorKind::WriteLockTimeout => {
-                let sql = self.sql.borrow();
+                let mut sql = self.sql.borrow_mut();
                 sql.fail_lock_wait(request.session, waiting.received_at);
                 Err(sql.lock_holder_error(request.session).unwrap_or(error))
             }

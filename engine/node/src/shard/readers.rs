@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use database::AwaitedRead;
 pub use database::ReadDatabase;
-use database::{AwaitedRead, SharedReader};
 use freshness::Freshness;
 use interrupts::Interrupts;
 use ringlite_replica::request::StopReason;
@@ -271,7 +271,7 @@ impl Readers {
         }
     }
 
-    /// Calls `visit` for each connection.
+    /// Calls `visit` for each running read.
     pub(super) fn for_each_stopper(&self, mut visit: impl FnMut(&ReadStopper)) {
         for database in lock(&self.databases).values() {
             database.for_each_stopper(&mut visit);
@@ -350,22 +350,16 @@ impl Readers {
         run: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
     ) -> std::result::Result<Result<T>, ReadFailure> {
         for _ in 0..ATTEMPTS {
-            let mut reader = database.take_reader().map_err(ReadFailure::Connection)?;
-            let running = reader.begin(read, access.clone());
+            let begun = database.begin(read, access.clone());
+            let (mut reader, running) = begun.map_err(ReadFailure::Connection)?;
             let received = match self.check_interrupt(read) {
-                Ok(()) => run(&mut reader.reader, &self.limits),
+                Ok(()) => run(&mut reader, &self.limits),
                 Err(error) => Ok(Err(error)),
             };
             drop(running);
-            match received {
-                Err(ReadFailure::Connection(_)) if reader.reader.is_ended() => {
-                    database.forget_ended();
-                }
-                Err(failure) => return Err(failure),
-                received => {
-                    database.put_back(reader);
-                    return received;
-                }
+            if !(matches!(received, Err(ReadFailure::Connection(_))) && reader.is_ended()) {
+                reader.release();
+                return received;
             }
         }
         Err(ReadFailure::Connection(self.leadership.not_leader()))
@@ -442,9 +436,7 @@ impl Readers {
             applied.recv().map_err(|_| self.not_applied(read))?;
         }
         for _ in 0..ATTEMPTS {
-            let mut shared = database.take_reader()?;
-            let running = shared.begin(read, None);
-            let SharedReader { reader, slot } = shared;
+            let (reader, running) = database.begin(read, None)?;
             let worked = match reader.begin(self.limits) {
                 Ok(direct) => {
                     let worked = self.check_interrupt(read).and_then(|()| work(&direct));
@@ -454,10 +446,9 @@ impl Readers {
             };
             drop(running);
             match worked {
-                (Err(_), Some(reader)) if reader.is_ended() => database.forget_ended(),
+                (Err(_), Some(reader)) if reader.is_ended() => {}
                 (worked, reader) => {
-                    let reader = reader.map(|reader| SharedReader { reader, slot });
-                    reader.into_iter().for_each(|at| database.put_back(at));
+                    reader.into_iter().for_each(Reader::release);
                     return worked;
                 }
             }

@@ -47,7 +47,7 @@ impl Policy {
                 // unless INTO names one.
                 _ if filename.is_empty() => Ok(Authorization::Allow),
                 Call::VacuumInto => Ok(Authorization::Allow),
-                Call::Step(_) => Err(match self.vacuum_target(filename) {
+                Call::Step { .. } => Err(match self.vacuum_target(filename) {
                     Ok(path) => Denial::VacuumInto(path),
                     Err(reason) => Denial::Because(reason),
                 }),

@@ -8,17 +8,17 @@ use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::rc::{Rc, Weak};
 
-use ringlite_replica::{Error, Result};
+use ringlite_replica::{Error, Result, rows::Value};
 use rusqlite::{Connection, ffi};
 
 use super::Recorder;
+use crate::statement::InternalStatements;
 
 const NAME: &CStr = c"_ringlite_transaction";
 /// Makes the table a part of the open transaction.
 pub(super) const JOIN: &str = "DELETE FROM main._ringlite_transaction WHERE 0";
-/// Has no effect, except that SQLite counts the given number of changes.
-pub(super) const COUNT: &str = "INSERT INTO main._ringlite_transaction \
-    WITH n(i) AS (SELECT 1 UNION ALL SELECT 1 FROM n LIMIT ?) SELECT i FROM n";
+/// A second such table, without a recorder. Users cannot take a name that begins with `sqlite_`.
+const COUNTER: &CStr = c"sqlite_ringlite_counter";
 
 /// Weak, because the recorder's statements keep the connection open.
 pub(super) type Link = RefCell<Weak<Recorder>>;
@@ -52,6 +52,22 @@ static MODULE: ffi::sqlite3_module = ffi::sqlite3_module {
 
 /// Adds the table to a connection. The caller has to store the recorder in the returned link.
 pub(super) fn register(connection: &Connection) -> Result<Rc<Link>> {
+    register_as(connection, NAME)
+}
+
+/// Adds the table for [`count`] to a connection.
+pub(crate) fn register_counter(connection: &Connection) -> Result<()> {
+    register_as(connection, COUNTER).map(drop)
+}
+
+/// Sets SQLite's own `changes()`, which only a statement can do. It has no other effect.
+pub(crate) fn count(internal: &InternalStatements, changes: i64) -> Result<()> {
+    let insert = "INSERT INTO main.sqlite_ringlite_counter \
+        WITH n(i) AS (SELECT 1 UNION ALL SELECT 1 FROM n LIMIT ?) SELECT i FROM n";
+    internal.execute(insert, &[Value::Integer(changes)])
+}
+
+fn register_as(connection: &Connection, name: &CStr) -> Result<Rc<Link>> {
     unsafe extern "C" fn release(link: *mut c_void) {
         // SAFETY: SQLite calls this once, with the reference that is passed below.
         drop(unsafe { Rc::from_raw(link.cast::<Link>()) });
@@ -60,12 +76,12 @@ pub(super) fn register(connection: &Connection) -> Result<Rc<Link>> {
     let reference = Rc::into_raw(Rc::clone(&link)).cast_mut().cast();
     // SAFETY: the connection is open, the module is static, and `release` drops the reference.
     let code = unsafe {
-        let (handle, name) = (connection.handle(), NAME.as_ptr());
+        let (handle, name) = (connection.handle(), name.as_ptr());
         ffi::sqlite3_create_module_v2(handle, name, &raw const MODULE, reference, Some(release))
     };
     match code {
         ffi::SQLITE_OK => Ok(link),
-        code => Err(Error::misuse(code, "cannot prepare the capture of changes")),
+        code => Err(Error::misuse(code, "cannot register an internal table")),
     }
 }
 

@@ -11,11 +11,12 @@ use ringlite_replica::{
     rows::{PackedRows, Value},
 };
 use ringlite_syntax::nesting::Nesting;
-use ringlite_syntax::statement_text::{reads_journal_mode, statement_starts};
+use ringlite_syntax::statement_text::reads_journal_mode;
 use rusqlite::ffi;
 
 use super::marks::{self, Marks};
 use super::recording::batch_reply;
+use super::script::Script;
 use super::statement_cache::Ready;
 use super::{PAUSE_BYTES, SqlSession, Stop};
 use crate::authorizer;
@@ -92,9 +93,9 @@ impl SqlSession {
         match self.run_batch(batch) {
             Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
                 self.abort()?;
-                self.configuration.rewind(&self.connection)?;
+                self.session.configuration.rewind(&self.connection)?;
                 if let Some(start) = &batch.progress.transaction_start {
-                    self.set_counts(start.counts);
+                    self.connection.set_counts(start.counts);
                 }
                 batch.progress.rewind_transaction();
                 self.run_batch(batch)
@@ -115,7 +116,7 @@ impl SqlSession {
         }
         if batch.is_transaction && !batch.progress.has_begun {
             self.control("BEGIN")?;
-            let start = batch.progress.position(self.session_counts());
+            let start = batch.progress.position(self.connection.counts());
             batch.progress.transaction_start = Some(Box::new(start));
             batch.progress.has_begun = true;
         }
@@ -123,6 +124,7 @@ impl SqlSession {
         let answers = &mut batch.progress.answers;
         answers.reserve_exact(statements.len() - answers.len());
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
+            self.begin_request(batch);
             let (begun, was_open) = (Instant::now(), self.in_transaction());
             let mut commits = self.connection.watch().commit_count();
             let mut answer = match self.run_statement(statement, batch, &mut commits) {
@@ -150,6 +152,7 @@ impl SqlSession {
             let has_failed = matches!(answer, StatementResult::Failed(_));
             batch.progress.answers.push((answer, time_since(begun)));
             self.was_outside |= !self.in_transaction();
+            self.note_leftovers(batch);
             // As in rqlite, the other queries of a read transaction still run.
             let continues = has_memory && batch.usage == BatchUse::Query && self.in_transaction();
             if has_failed && batch.is_transaction && !continues {
@@ -174,8 +177,9 @@ impl SqlSession {
                 self.connection.watch().restart_timeout();
             }
             // A permission that was revoked during one statement does not apply to the next.
-            self.permissions
-                .refresh(&self.connection, self.access.as_ref());
+            self.session
+                .permissions
+                .refresh(&self.connection, self.session.access.as_ref());
         }
         self.end_batch(batch)
     }
@@ -239,22 +243,16 @@ impl SqlSession {
                 (left, _) => left?,
             }
         }
-        // A setting lasts only as long as its request, so one that nothing has used is an error.
-        if !batch.keeps_transaction
-            && let Err(error) = self.configuration.check_request_end()
-            && let Some((last, _)) = batch.progress.answers.last_mut()
-            && !matches!(last, StatementResult::Failed(_))
-        {
-            *last = StatementResult::Failed(error);
-            if batch.is_transaction {
-                self.abort()?;
-            }
+        if batch.keeps_transaction {
+            return Ok(());
         }
-        match (batch.is_transaction, self.in_transaction()) {
-            (_, true) if batch.keeps_transaction => Ok(()),
-            (true, true) => self.control("COMMIT"),
-            (false, true) => self.roll_back_unfinished(batch),
-            (_, false) => Ok(()),
+        if !batch.is_transaction && self.in_transaction() {
+            self.roll_back_unfinished(batch)?;
+        }
+        match self.reject_leftovers(batch) {
+            _ if !self.in_transaction() => Ok(()),
+            true => Ok(self.abort().map(drop)?),
+            false => self.control("COMMIT"),
         }
     }
 
@@ -270,34 +268,31 @@ impl SqlSession {
 
     /// Updates the marks from the settings that no statement has followed.
     fn leave_marks(&mut self) -> Result<(), Stop> {
-        let settings = self.configuration.take_trailing();
-        let marks = Marks::new(&self.connection, self.access.as_ref());
+        let settings = self.session.configuration.take_trailing();
+        let marks = Marks::new(&self.connection, self.session.access.as_ref());
         let writes = marks.writes_for(&settings)?;
         if writes.is_empty() {
             return Ok(());
         }
-        let (counts, internal) = (self.session_counts(), self.connection.internal().clone());
+        let (counts, internal) = (self.connection.counts(), self.connection.internal().clone());
         let written = marks::write(&internal, &writes, |sql| self.execute_internal(sql));
         self.connection.set_counts(counts);
         if written.is_err() {
             self.abort()?;
         }
         if matches!(written, Err(Stop::NeedsWriteLock)) {
-            self.configuration.restore_trailing(settings);
+            self.session.configuration.restore_trailing(settings);
         }
         written
     }
 
     /// Begins or ends the transaction.
     fn control(&mut self, sql: &str) -> Result<(), Stop> {
-        let Some(Ready {
+        let Ready {
             mut statement,
             home,
             ..
-        }) = self.take_text(sql, 0)?
-        else {
-            unreachable!("the text is a statement")
-        };
+        } = self.take_only(sql)?;
         let started = self.start(&mut statement, &[]);
         self.put_back(statement, home);
         started.map(drop)
@@ -313,11 +308,12 @@ impl SqlSession {
     ) -> Result<StatementResult, Stop> {
         let mut answer = StatementResult::Executed(batch.progress.executed);
         let mut answer_bytes = 0;
-        while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
+        let script = Script::new(&all.sql)?;
+        while let Some(mut ready) = self.take_text(&script, batch.progress.from)? {
             // Only the last statement of a text has a result.
             drop(answer);
             let start =
-                (!self.in_transaction()).then(|| batch.progress.position(self.session_counts()));
+                (!self.in_transaction()).then(|| batch.progress.position(self.connection.counts()));
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
                 BatchUse::Check => self
@@ -342,7 +338,7 @@ impl SqlSession {
             batch.progress.from = ready.end;
             // Before the next compile, which may move the run to a worker thread: a commit in
             // several databases must be captured on the event loop, and needs its record for that.
-            if statement_starts(&all.sql[ready.end..]).next().is_some() {
+            if script.continues_after(ready.end) {
                 self.recording.record_batch(&self.connection, batch);
                 self.continue_script()?;
             }
@@ -356,7 +352,9 @@ impl SqlSession {
         statement: &mut Statement,
         batch: &Batch,
     ) -> Result<(StatementResult, usize), Error> {
-        self.permissions.check(&self.connection, statement)?;
+        self.session
+            .permissions
+            .check(&self.connection, statement)?;
         self.read_all(statement, Step::Done, batch)
     }
 
@@ -435,19 +433,18 @@ impl SqlSession {
         }
         if let Err(error) = gathered {
             drop(rows);
+            let has_written = step == Step::Row && self.connection.undo_returning(statement);
             // Other requests need the memory more urgently than this batch's next statement.
             reserve(batch, 0)?;
-            // A write commits now.
-            self.connection.reset(statement)?;
-            return Err(match writes && !batch.is_transaction {
-                true => rows_not_returned(self.in_transaction()),
+            return Err(match has_written && !batch.is_transaction {
+                true => Error::returned_too_much(),
                 false => error,
             });
         }
         rows.finish();
         rows.is_readonly = statement.is_readonly();
         if writes {
-            rows.last_insert_rowid = self.connection.sqlite().last_insert_rowid();
+            rows.last_insert_rowid = self.connection.executed_counts().last_insert_rowid;
         }
         Ok((StatementResult::Rows(Box::new(rows)), size.bytes))
     }
@@ -524,18 +521,6 @@ fn count_failure(batch: &mut Batch, answer: &mut StatementResult) -> bool {
 fn too_large(message: String) -> Error {
     let code = ffi::SQLITE_TOOBIG;
     Error::Sqlite { code, message }
-}
-
-fn rows_not_returned(in_transaction: bool) -> Error {
-    let state = match in_transaction {
-        true => "take effect if its transaction commits",
-        false => "were applied",
-    };
-    too_large(format!(
-        "the statement's changes {state}, but its rows exceed the limit of {} MiB or the node's \
-         free memory: do not repeat it, and read the rows with SELECT",
-        ROWS_BYTES_MAX >> 20
-    ))
 }
 
 /// The parameter values of a statement, and how many positional ones it consumes.

@@ -12,7 +12,6 @@ use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use rusqlite::ffi;
 
-use super::Stop;
 use super::configuration::Configuration;
 use super::connection::SessionConnection;
 use super::exposure::error_of;
@@ -116,9 +115,6 @@ impl ChangeCapture {
         }
         connection.begin_implicit(statement)?;
         recorder.begin()?;
-        if statement.triggers_read_changes() {
-            recorder.restore_count()?;
-        }
         require_hook(recorder).map(|()| true)
     }
 
@@ -135,27 +131,8 @@ impl ChangeCapture {
         require_hook(recorder).map(|()| recorder.captures_anything())
     }
 
-    /// Must follow the first step of a statement whose changes may be recorded.
-    pub(super) fn after_step(
-        &self,
-        connection: &SessionConnection,
-        statement: &mut Statement,
-        stepped: std::result::Result<Step, Stop>,
-    ) -> std::result::Result<Step, Stop> {
-        let noted = stepped.and_then(|step| {
-            self.note_schema_change(statement)?;
-            if step == Step::Done {
-                connection.end_implicit(statement, None)?;
-            }
-            Ok(step)
-        });
-        if noted.is_err() && connection.has_implicit() {
-            drop(connection.reset(statement));
-        }
-        noted
-    }
-
-    fn note_schema_change(&self, statement: &Statement) -> Result<()> {
+    /// Must follow the successful first step of a statement whose changes are recorded.
+    pub(super) fn after_step(&self, statement: &Statement) -> Result<()> {
         match &self.recorder {
             Some(recorder) if !statement.is_write_of_rows() => {
                 recorder.note_schema_change(&statement.text().unwrap_or_default())

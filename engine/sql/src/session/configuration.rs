@@ -129,12 +129,17 @@ impl Configuration {
         self.trailing = settings;
     }
 
-    /// Rejects an unused setting in a session that ends with its HTTP request.
-    pub(super) fn check_request_end(&mut self) -> Result<(), Error> {
-        self.reject_unused_setting(
-            "its HTTP request, so send it in the same request as the statements that need it, \
-             before them",
-        )
+    /// Forgets which settings the statements so far have used.
+    pub(super) fn forget_use(&mut self) {
+        (self.used, self.unused) = (Settings::NONE, Settings::NONE);
+        self.trailing.clear();
+    }
+
+    /// A setting that was changed, and with which no statement has run. The caller presumably
+    /// expects it to last longer than it does.
+    pub(super) fn unused_setting(&self) -> Option<Setting> {
+        let mut unused = self.unused.iter().filter(|_| self.has_unused);
+        unused.find(|setting| !self.used.has(*setting))
     }
 
     /// Rejects an unused setting at the COMMIT of a transaction of the Rust API, which has a
@@ -143,32 +148,30 @@ impl Configuration {
         if statement.control() != Some(Control::Commit) {
             return Ok(());
         }
-        self.reject_unused_setting(
-            "this transaction, so run it before the statements that need it, or with \
-             `Database::execute` for all later transactions",
-        )
-    }
-
-    /// # Errors
-    /// A setting was changed and no statement has run with it. The caller presumably expects it to
-    /// last longer than it does.
-    fn reject_unused_setting(&mut self, advice: &str) -> Result<(), Error> {
-        let used = std::mem::take(&mut self.used);
-        let unused = std::mem::take(&mut self.unused);
-        let Some(setting) = unused.iter().find(|setting| !used.has(*setting)) else {
-            return Ok(());
-        };
-        Err(Error::Sqlite {
-            code: ffi::SQLITE_ERROR,
-            message: format!(
-                "PRAGMA {} has no effect here: a setting lasts until the end of {advice}",
-                setting.name()
-            ),
-        })
+        let unused = self.unused_setting();
+        (self.used, self.unused) = (Settings::NONE, Settings::NONE);
+        let advice = "this transaction, so run it before the statements that need it, or with \
+                      `Database::execute` for all later transactions";
+        unused.map_or(Ok(()), |setting| Err(has_no_effect(setting, advice)))
     }
 }
 
-fn apply(connection: &SessionConnection, wanted: &Settings) -> Result<(), Error> {
+/// The error for an unused setting. The advice begins with the scope of the setting.
+pub(super) fn has_no_effect(setting: Setting, advice: &str) -> Error {
+    Error::Sqlite {
+        code: ffi::SQLITE_ERROR,
+        message: format!(
+            "PRAGMA {} has no effect here: a setting lasts until the end of {advice}",
+            setting.name()
+        ),
+    }
+}
+
+pub(super) fn set_cache_size(connection: &SessionConnection, size: i64) -> Result<(), Error> {
+    (connection.internal()).run(&format!("PRAGMA cache_size = {size}"))
+}
+
+pub(super) fn apply(connection: &SessionConnection, wanted: &Settings) -> Result<(), Error> {
     let current = authorizer::settings(connection.sqlite());
     if current == *wanted {
         return Ok(());
@@ -192,13 +195,6 @@ pub(super) fn defers_foreign_keys(connection: &SessionConnection) -> Result<bool
         (connection.internal()).run(&Setting::defer_foreign_keys(false).statement())?;
     }
     Ok(is_on)
-}
-
-/// Whether all settings have the values of a new connection.
-pub(super) fn has_initial_settings(connection: &SessionConnection) -> bool {
-    let settings = authorizer::settings(connection.sqlite());
-    let default = connection.environment().foreign_keys.get();
-    settings == Settings::NONE || settings.iter().all(|at| at.is_initial(default))
 }
 
 fn check_encoding(connection: &SessionConnection, setting: Setting) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringlite_replica::request::{Executed, SessionCounts};
-use ringlite_replica::{DatabaseId, Error, Positions};
+use ringlite_replica::{Error, Positions};
 use ringlite_statistics::Tracker;
 use ringlite_vfs::Database;
 use rusqlite::config::DbConfig;
@@ -14,30 +14,43 @@ use rusqlite::{Connection, ffi};
 
 use super::connection_setup::{cannot_open, configure, connection_to, corruption_error};
 use crate::authorizer::Policy;
-use crate::counts::Counts;
+use crate::capture::transaction_table;
+use crate::counts::{self, Counts};
 use crate::joint_commit::JointCommits;
 use crate::schemas::SessionDatabase;
 use crate::settings::Environment;
-use crate::statement::{InternalStatements, Statement, Step};
+use crate::statement::{InternalStatements, Statement, Step, renew_schema};
 use crate::watch::{Stopper, Watch};
 
-/// An internal statement that begins or ends a transaction.
+/// An internal statement that stays compiled.
 #[derive(Clone, Copy)]
-enum Control {
+pub(super) enum Control {
     Begin,
     Commit,
     RollBack,
+    FindTemporaryObject,
 }
+
+/// The text of each [`Control`]. The tables of a rebuild end with its transaction.
+const CONTROLS: [&str; 4] = [
+    "BEGIN",
+    "COMMIT",
+    "ROLLBACK",
+    "SELECT 1 FROM temp.sqlite_schema WHERE tbl_name NOT GLOB 'ringlite_dropped_*'",
+];
 
 /// A connection with its hooks, and the state of its transaction.
 ///
-/// An autocommit statement can be wrapped in an *implicit* transaction, which change capture needs.
-/// It ends with that statement, and [`SessionConnection::in_transaction`] does not count it.
+/// An autocommit statement can be wrapped in an *implicit* transaction, so that internal statements
+/// commit with it. That ends with the statement, and [`SessionConnection::in_transaction`] does not
+/// count it.
 pub(super) struct SessionConnection {
     /// The id of the statement whose implicit transaction is open.
     implicit: Cell<Option<usize>>,
     /// One for each [`Control`], compiled on first use.
-    controls: RefCell<[Option<Statement>; 3]>,
+    controls: RefCell<[Option<Statement>; CONTROLS.len()]>,
+    /// Whether it has the table that sets SQLite's own `changes()`.
+    has_counter: Cell<bool>,
     environment: Environment,
     counts: Arc<Counts>,
     stopper: Arc<Stopper>,
@@ -50,11 +63,12 @@ pub(super) struct SessionConnection {
 impl SessionConnection {
     /// Opens a connection, which is read-only if the policy allows no ATTACH.
     pub(super) fn open(
-        id: DatabaseId,
-        database: &Database,
+        own: &SessionDatabase,
         policy: Policy,
         check_steps: i32,
+        environment: &Environment,
     ) -> Result<Self, Error> {
+        let database = &own.database;
         let failed = |error: rusqlite::Error| cannot_open(database, &error);
         let mut connection = connection_to(database, policy.attaches_in.is_none())?;
         let counts = Arc::new(Counts::default());
@@ -63,41 +77,28 @@ impl SessionConnection {
             .and_then(|()| counts.install(&connection))
             .map_err(failed)?;
         ringlite_vfs::accompany(&connection, "main", watch.clone());
-        let own = SessionDatabase {
-            schema: c"main".into(),
-            id,
-            database: database.clone(),
-        };
-        let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own));
+        let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own.clone()));
         watch
             .watch_progress(&connection, check_steps)
             .and_then(|()| joint.install(&mut connection))
+            .and_then(|()| environment.functions.register(&connection, Some(&watch)))
             .map_err(failed)?;
+        let tracker = Tracker::new(database.name(), environment.statement_totals.clone());
         Ok(Self {
             implicit: Cell::default(),
             controls: RefCell::default(),
-            environment: Environment::default(),
+            has_counter: Cell::default(),
+            environment: environment.clone(),
             counts,
             stopper: Arc::new(Stopper {
                 watch,
                 interrupt: connection.get_interrupt_handle(),
-                tracker: Tracker::new(database.name()),
+                tracker,
             }),
             sqlite: InternalStatements::new(Rc::new(connection)),
             joint,
             database: database.clone(),
         })
-    }
-
-    /// Sets the shard's environment, and registers the application's functions.
-    pub(super) fn set_environment(&mut self, environment: &Environment) -> Result<(), Error> {
-        self.environment = environment.clone();
-        if let Some(totals) = &environment.statement_totals {
-            self.stopper.tracker.count_in(totals);
-        }
-        let watch = Some(self.watch());
-        let registered = environment.functions.register(self.sqlite(), watch);
-        registered.map_err(|error| cannot_open(&self.database, &error))
     }
 
     pub(super) fn environment(&self) -> &Environment {
@@ -187,8 +188,58 @@ impl SessionConnection {
     /// Those of [`Statement::reset`].
     pub(super) fn reset(&self, statement: &mut Statement) -> Result<(), Error> {
         let ended = self.joint.settle(statement.reset());
-        self.end_implicit(statement, ended.as_ref().err())
-            .and(ended)
+        let committed = self.end_implicit(statement, ended.as_ref().err());
+        if self.sqlite().is_autocommit() && !self.has_no_snapshot() {
+            // A failed write to an R-tree leaves its snapshot open until the next commit.
+            drop(
+                self.hold_snapshot(true)
+                    .and_then(|()| self.hold_snapshot(false)),
+            );
+        }
+        committed.and(ended)
+    }
+
+    /// Resets a write that has made its changes but has to fail, and rolls back its transaction.
+    /// SQLite does the same if it interrupts a write, or runs out of memory in one.
+    pub(super) fn undo(&self, statement: &mut Statement) {
+        self.joint.forbid_commits(true);
+        drop(self.reset(statement));
+        self.joint.forbid_commits(false);
+        // If even this fails, the connection has been invalidated, which ends its transaction.
+        drop(self.roll_back());
+        let mut counts = self.counts();
+        counts.changes.0 = 0;
+        self.set_counts(counts);
+    }
+
+    /// The same if the statement has changed rows, and is returning them. Returns whether it was.
+    pub(super) fn undo_returning(&self, statement: &mut Statement) -> bool {
+        let has_written = statement.is_write_of_rows() && !statement.explains();
+        if has_written {
+            self.undo(statement);
+        }
+        has_written
+    }
+
+    /// Makes SQLite load the schemas that have changed. Returns whether there may be any.
+    pub(super) fn refresh_schemas(&self) -> bool {
+        let sqlite = self.sqlite();
+        let attached = self.has_attached().then(|| self.databases());
+        let attached = attached.iter().flat_map(|all| &all[1..]);
+        let names = attached.filter_map(|it| it.schema.to_str().ok());
+        let names = names.chain(["main"]);
+        let has_changed = |name| ringlite_vfs::schema_may_have_changed(sqlite, name);
+        let any_has_changed = names.clone().any(has_changed);
+        if any_has_changed && renew_schema(sqlite) {
+            names.for_each(|name| ringlite_vfs::note_schema_checked(sqlite, name));
+        }
+        any_has_changed
+    }
+
+    /// Frees the cached pages that are not in use.
+    pub(super) fn release_memory(&self) {
+        // SAFETY: the connection is open, and no other thread uses it.
+        unsafe { ffi::sqlite3_db_release_memory(self.sqlite().handle()) };
     }
 
     /// Rolls back the open transaction, if there is one.
@@ -226,7 +277,7 @@ impl SessionConnection {
         self.implicit.set(None);
         let commits = error.is_none_or(may_keep_changes);
         let ended = match commits && self.in_transaction() {
-            true => self.run_control(Control::Commit),
+            true => self.commit_implicit(statement),
             false => Ok(()),
         };
         if self.in_transaction() {
@@ -234,6 +285,22 @@ impl SessionConnection {
             drop(self.run_control(Control::RollBack));
         }
         ended
+    }
+
+    /// A full-text index writes during a commit. In autocommit, SQLite counts the statement's rows
+    /// after that, and only if the commit succeeds.
+    fn commit_implicit(&self, statement: &Statement) -> Result<(), Error> {
+        let (changes, _) = self.counts().changes;
+        let committed = self.run_control(Control::Commit);
+        if statement.is_write_of_rows() {
+            let mut counts = self.counts();
+            counts.changes = match committed {
+                Ok(()) => (changes, counts.changes.1),
+                Err(_) => (0, counts.changes.1 - changes),
+            };
+            self.set_counts(counts);
+        }
+        committed
     }
 
     /// If the commit of a `RELEASE` fails, SQLite rolls back the changes and the savepoints, but
@@ -262,11 +329,10 @@ impl SessionConnection {
         stepped.map(drop)
     }
 
-    fn control(&self, control: Control) -> Result<RefMut<'_, Statement>, Error> {
+    pub(super) fn control(&self, control: Control) -> Result<RefMut<'_, Statement>, Error> {
         let (mut controls, index) = (self.controls.borrow_mut(), control as usize);
         if controls[index].is_none() {
-            let sql = ["BEGIN", "COMMIT", "ROLLBACK"][index];
-            controls[index] = Some(self.internal().prepare(sql)?);
+            controls[index] = Some(self.internal().prepare(CONTROLS[index])?);
         }
         Ok(RefMut::map(controls, |all| {
             all[index].as_mut().expect("it was just compiled")
@@ -303,9 +369,27 @@ impl SessionConnection {
         }
     }
 
+    /// Gives SQLite's own `changes()` the session's value, and reports that from now on. Each
+    /// statement of a trigger replaces it until the trigger ends. A transaction must be open.
+    pub(super) fn use_own_changes(&self) -> Result<(), Error> {
+        let counts = self.counts();
+        let changes = counts.changes.0.max(0);
+        if self.sqlite().changes().cast_signed() != changes {
+            if !self.has_counter.get() {
+                transaction_table::register_counter(self.sqlite())?;
+                self.has_counter.set(true);
+            }
+            let counted = transaction_table::count(self.internal(), changes);
+            self.set_counts(counts);
+            counted?;
+        }
+        self.counts.note_write();
+        Ok(())
+    }
+
     /// The counts that are reported to the client after a write.
     pub(super) fn executed_counts(&self) -> Executed {
-        let counts = self.counts();
+        let counts = counts::or_zero(self.counts());
         Executed {
             last_insert_rowid: counts.last_insert_rowid,
             changes: counts.changes.0.cast_unsigned(),

@@ -93,7 +93,7 @@ impl Cursor {
     }
 
     /// Reads a batch of rows. `step` is the result of its first step. The rows count in `memory`,
-    /// if there is one, except those of a write, which must not fail after its changes.
+    /// if there is one, except those of a write. A write is undone if its rows cannot be returned.
     pub(super) fn fetch(
         &mut self,
         connection: &SessionConnection,
@@ -107,11 +107,12 @@ impl Cursor {
         connection.watch().set_returning(returns);
         let mut memory = memory.filter(|_| !writes);
         let (mut rows, mut bytes, mut checked_at) = (Vec::new(), 0, 0);
-        let (mut failed, mut is_truncated) = (None, false);
+        let mut failed = None;
         while step == Step::Row {
             let (row, row_bytes) = match self.row(bytes, memory.as_deref_mut()) {
                 Ok(row) => row,
                 Err(error) => {
+                    connection.undo_returning(&mut self.statement);
                     failed = Some(error);
                     break;
                 }
@@ -133,8 +134,10 @@ impl Cursor {
                 }
             }
             if matches!(self.limit, RowLimit::Whole { bytes_max } if bytes > bytes_max) {
-                is_truncated = true;
-                failed = Some(too_many_rows(writes));
+                failed = Some(match connection.undo_returning(&mut self.statement) {
+                    true => Error::returned_too_much(),
+                    false => Error::result_too_large(),
+                });
                 break;
             }
             match self.step(connection) {
@@ -157,7 +160,7 @@ impl Cursor {
         };
         Fetched {
             is_last: batch.complete || failed.is_some(),
-            commits: writes && (is_truncated || batch.complete),
+            commits: writes && batch.complete,
             rows: failed.map_or(Ok(batch), Err),
         }
     }
@@ -209,15 +212,7 @@ impl Cursor {
         reads.end_read(self.read, &self.statement);
         let ended = connection.reset(&mut self.statement);
         connection.watch().set_returning(false);
-        statements.keep(connection, self.statement, self.home);
+        statements.keep(self.statement, self.home);
         ended
-    }
-}
-
-/// The error for a result that exceeds its limit.
-fn too_many_rows(writes: bool) -> Error {
-    match writes {
-        true => Error::returned_too_much(),
-        false => Error::result_too_large(),
     }
 }

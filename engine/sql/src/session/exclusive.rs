@@ -11,12 +11,12 @@ use ringlite_replica::{
     rows::{Column, Value},
     writes::WriteId,
 };
-use ringlite_syntax::statement_text::statement_starts;
 use rusqlite::{Connection, ffi};
 
 use super::exposure::{self, TableNames};
-use super::statement_cache::{Home, Ready, reject_tail};
-use super::{SqlSession, Stop, empty_statement};
+use super::script::Script;
+use super::statement_cache::{Home, Ready};
+use super::{SqlSession, Stop};
 use crate::authorizer::Exposure;
 use crate::progress;
 use crate::statement::{Control, Statement, Step};
@@ -103,8 +103,8 @@ impl SqlSession {
     /// Runs statements that return no rows and take no parameters.
     pub(crate) fn execute_script(&mut self, limits: &RunLimits, sql: &str) -> Result<(), Stop> {
         self.begin_statement(limits);
-        let mut from = 0;
-        while let Some(ready) = self.take_text(sql, from)? {
+        let (script, mut from) = (Script::new(sql)?, 0);
+        while let Some(ready) = self.take_text(&script, from)? {
             from = ready.end;
             if let Err(error) = reject_control(&ready.statement) {
                 self.put_back(ready.statement, ready.home);
@@ -112,7 +112,7 @@ impl SqlSession {
             }
             self.execute_one(ready, &[])
                 .map_err(|stop| self.explain_stop(stop))?;
-            if statement_starts(&sql[from..]).next().is_some() {
+            if script.continues_after(from) {
                 self.continue_script()
                     .map_err(|error| self.connection.explain(error))?;
             }
@@ -155,7 +155,7 @@ impl SqlSession {
     /// Runs a statement with which the node begins or ends a transaction.
     pub(crate) fn run_control(&mut self, limits: &RunLimits, sql: &str) -> Result<(), Error> {
         self.begin_statement(limits);
-        let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
+        let ready = self.take_only(sql)?;
         self.execute_one(ready, &[]).map_err(|stop| match stop {
             Stop::Failed(error) => self.connection.explain(error),
             Stop::NeedsWriteLock => {
@@ -202,10 +202,10 @@ impl SqlSession {
         committed
     }
 
-    /// Whether application code has had the `rusqlite::Connection`, and may have changed it in any
-    /// way.
-    pub(crate) fn was_exposed(&self) -> bool {
-        self.was_exposed
+    /// Whether another caller's transaction may follow on this connection. Application code that
+    /// has had the `rusqlite::Connection` may have changed it in any way.
+    pub(crate) fn is_reusable(&self) -> bool {
+        !self.was_exposed && !self.connection.has_own_state()
     }
 
     /// Calls `work` with the connection. The outer error is its panic.
@@ -221,6 +221,8 @@ impl SqlSession {
         };
         self.was_exposed = true;
         let exposed = exposure::run(&self.connection, exposure, work);
+        // It may have changed the schema.
+        self.statements.clear();
         if self.connection.watch().has_failed_comparison() {
             let error = self
                 .connection
@@ -242,14 +244,18 @@ impl SqlSession {
 
     /// Also returns the current table names, if a later DROP has to know about renames.
     fn prepare_exposure(&mut self) -> Result<(Exposure, TableNames), Error> {
+        self.refresh_schemas();
         let connection = &self.connection;
-        let defers_drops =
-            self.configuration.apply_foreign_keys(connection)? && connection.has_write_lock();
+        let defers_drops = self.session.configuration.apply_foreign_keys(connection)?
+            && connection.has_write_lock();
         let tables = match defers_drops {
             true => TableNames::read(connection)?,
             false => TableNames::default(),
         };
         let captures = self.capture.before_exposure(connection)?;
+        if connection.has_write_lock() {
+            connection.use_own_changes()?;
+        }
         Ok((
             Exposure::new(connection.sqlite(), defers_drops, captures),
             tables,
@@ -264,13 +270,8 @@ impl SqlSession {
     }
 
     fn only_statement(&mut self, sql: &str) -> Result<Ready, Error> {
-        let ready = self
-            .take_text(sql, 0)
-            .map_err(|error| self.connection.explain(error))?;
-        let ready = ready.ok_or_else(empty_statement)?;
-        let checked = reject_tail(&self.connection, &sql[ready.end..])
-            .and_then(|()| reject_control(&ready.statement));
-        match checked {
+        let ready = (self.take_only(sql)).map_err(|error| self.connection.explain(error))?;
+        match reject_control(&ready.statement) {
             Ok(()) => Ok(ready),
             Err(error) => {
                 self.put_back(ready.statement, ready.home);
@@ -290,9 +291,19 @@ impl SqlSession {
         }
         running.is_read = true;
         match running.step {
-            Step::Row => running.statement.row().map(Some),
+            Step::Row => (running.statement.row().map(Some)).inspect_err(|_| {
+                self.undo(running);
+            }),
             Step::Done => Ok(None),
         }
+    }
+
+    /// For a statement whose rows cannot be returned: rolls back the transaction if it has changed
+    /// rows, and returns whether it has.
+    pub(crate) fn undo(&self, running: &mut Running) -> bool {
+        running.step = Step::Done;
+        running.is_read = false;
+        self.connection.undo_returning(&mut running.statement)
     }
 
     /// Ends a statement, even if it has more rows.
@@ -301,8 +312,7 @@ impl SqlSession {
     /// Those of [`Statement::reset`]: a write may have failed to commit.
     pub(crate) fn end_statement(&mut self, mut running: Running) -> Result<(), Error> {
         let ended = self.connection.reset(&mut running.statement);
-        self.statements
-            .keep(&self.connection, running.statement, running.home);
+        self.statements.keep(running.statement, running.home);
         ended.map_err(|error| self.connection.explain(error))
     }
 

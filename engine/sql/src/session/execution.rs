@@ -1,53 +1,114 @@
 //! Prepares and runs a client's statements, scripts and queries.
 
+use std::sync::Arc;
+
 use ringlite_replica::{
     BusyReason, Error,
     request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
     rows::Value,
 };
-use ringlite_syntax::statement_text::statement_starts;
 use rusqlite::ffi;
 
 use super::cursor::Cursor;
-use super::statement_cache::{Home, Ready, reject_tail};
+use super::script::Script;
+use super::statement_cache::{Home, Origin, Ready};
 use super::{SqlSession, Stop, empty_statement, too_many_parameters};
 use crate::statement::{Statement, Step};
+use crate::subject::Subject;
 
 impl SqlSession {
     pub(super) fn prepare(&mut self, sql: &str, allow_tail: bool) -> Result<Reply, Error> {
-        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
-        let prepared = (self.statements).prepare(&self.connection, sql, allow_tail, compile);
-        prepared.inspect_err(|_| self.reads.note_compile_error())
+        let script = Script::new(sql)?;
+        let ready = self.take(Origin::Prepared, &script, 0)?;
+        let mut ready = ready.ok_or_else(empty_statement)?;
+        let (parameters, tail) = (ready.statement.parameters(), ready.end);
+        // It may have been compiled for another user.
+        let checked = ready.statement.check_permissions();
+        self.statements.keep(ready.statement, ready.home);
+        checked?;
+        if !allow_tail {
+            script.reject_tail(tail)?;
+        }
+        Ok(Reply::Prepared {
+            statement: self.session.prepared.add(sql[..tail].into())?,
+            parameters,
+            tail,
+        })
     }
 
     pub(super) fn finalize(&mut self, id: StatementId) -> Result<Reply, Error> {
         self.end_query()?;
-        self.statements.finalize(id).map(|()| Reply::Done)
+        self.session.prepared.finalize(id).map(|()| Reply::Done)
+    }
+
+    /// Makes later statements see the schemas as they are now.
+    pub(super) fn refresh_schemas(&mut self) {
+        if self.connection.refresh_schemas() {
+            self.statements.clear();
+        }
     }
 
     /// Takes the first statement at or after `from` out of the cache, or compiles it.
-    pub(super) fn take_text(&mut self, sql: &str, from: usize) -> Result<Option<Ready>, Error> {
-        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
-        let taken = self.statements.take_text(sql, from, compile);
-        let stopper = self.stopper();
-        if taken.is_err() && !stopper.watch.is_trial() {
-            // The compilation may have been slow.
-            stopper.end_statement(stopper.watch.statement_begun_at(), || sql[from..].into());
+    fn take(
+        &mut self,
+        origin: Origin,
+        script: &Script<'_>,
+        from: usize,
+    ) -> Result<Option<Ready>, Error> {
+        let text = script.rest(from);
+        // After the last statement, SQLite would find nothing, or could run out of memory although
+        // all statements have finished.
+        if text.trim_ascii_start().is_empty() {
+            return Ok(None);
         }
-        taken.inspect_err(|_| self.reads.note_compile_error())
+        self.refresh_schemas();
+        if let Some(ready) = self.statements.take(origin, text, from) {
+            return Ok(Some(ready));
+        }
+        let compiled = (self.rebuilds).compile(&self.connection, script.for_sqlite(from));
+        let (statement, length) = compiled.inspect_err(|_| self.reads.note_compile_error())?;
+        Ok(statement.map(|it| self.statements.adopt(origin, text, (it, length), from)))
     }
 
-    /// Takes a prepared statement out to run it. It is compiled again if only its text was kept.
+    /// Takes the statement of a text that is to run now.
+    pub(super) fn take_text(
+        &mut self,
+        script: &Script<'_>,
+        from: usize,
+    ) -> Result<Option<Ready>, Error> {
+        let taken = self.take(Origin::Text, script, from);
+        if taken.is_err() {
+            // The compilation may have been slow.
+            let (stopper, text) = (self.stopper(), || script.rest(from).into());
+            stopper.end_statement(stopper.watch.statement_begun_at(), text);
+        }
+        taken
+    }
+
+    /// The same for a text that must have exactly one statement.
+    pub(super) fn take_only(&mut self, sql: &str) -> Result<Ready, Error> {
+        let script = Script::new(sql)?;
+        let ready = self.take_text(&script, 0)?.ok_or_else(empty_statement)?;
+        match script.reject_tail(ready.end) {
+            Ok(()) => Ok(ready),
+            Err(error) => {
+                self.put_back(ready.statement, ready.home);
+                Err(error)
+            }
+        }
+    }
+
     fn take_prepared(&mut self, id: StatementId) -> Result<Ready, Error> {
-        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
-        self.statements.take_prepared(id, compile)
+        let text = Arc::clone(self.session.prepared.get(id)?);
+        let ready = self.take(Origin::Prepared, &Script::new(&text)?, 0)?;
+        ready.ok_or_else(empty_statement)
     }
 
     /// Resets a statement that has finished or failed, and returns it to the cache.
     pub(super) fn put_back(&mut self, mut statement: Statement, home: Home) {
         // The last step has already reported any error.
         let _ = self.connection.reset(&mut statement);
-        self.statements.keep(&self.connection, statement, home);
+        self.statements.keep(statement, home);
     }
 
     /// Runs a prepared statement, or a script whose statements return no rows.
@@ -72,8 +133,12 @@ impl SqlSession {
                 parameters,
                 mut parameters_used,
             } => {
+                let script = match Script::new(&sql) {
+                    Ok(script) => script,
+                    Err(error) => return Outcome::Failed(error),
+                };
                 let ran = loop {
-                    let ready = match self.take_text(&sql, from) {
+                    let ready = match self.take_text(&script, from) {
                         Ok(Some(ready)) => ready,
                         Ok(None) => break Ok(()),
                         Err(error) => break Err(Stop::Failed(error)),
@@ -89,8 +154,7 @@ impl SqlSession {
                     parameters_used += given.len();
                     from = end;
                     // A script is long although each of its statements is short.
-                    let has_more = statement_starts(&sql[from..]).next().is_some();
-                    if has_more {
+                    if script.continues_after(from) {
                         self.recording
                             .record_script(&self.connection, from, parameters_used);
                         if let Err(error) = self.continue_script() {
@@ -116,7 +180,7 @@ impl SqlSession {
             return Err(Error::interrupted());
         }
         // A permission that was revoked during one statement does not apply to the next.
-        (self.permissions).refresh(&self.connection, self.access.as_ref());
+        (self.session.permissions).refresh(&self.connection, self.session.access.as_ref());
         Ok(())
     }
 
@@ -139,6 +203,7 @@ impl SqlSession {
                 code: ffi::SQLITE_ERROR,
             })
         };
+        let is_setting = matches!(ready.statement.subject(), Some(Subject::Setting(_)));
         // A write that returns rows is rejected first: it makes its changes before its first row.
         let result = match !ready.statement.is_readonly() && ready.statement.returns_rows() {
             true => Err(yields_rows()),
@@ -147,6 +212,8 @@ impl SqlSession {
                 .and_then(|step| self.skip_empty_rows(&mut ready.statement, step))
                 .and_then(|step| match step {
                     Step::Done => Ok(()),
+                    // The PRAGMA has taken effect, and only repeats its value.
+                    Step::Row if is_setting => Ok(()),
                     Step::Row => Err(yields_rows()),
                 }),
         };
@@ -193,14 +260,7 @@ impl SqlSession {
             } => (self.take_prepared(*statement)?, parameters),
             Source::Text {
                 sql, parameters, ..
-            } => {
-                let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
-                if let Err(error) = reject_tail(&self.connection, &sql[ready.end..]) {
-                    self.put_back(ready.statement, ready.home);
-                    return Err(error.into());
-                }
-                (ready, parameters)
-            }
+            } => (self.take_only(sql)?, parameters),
         };
         if parameters.len() > ready.statement.parameters() as usize {
             let takes = ready.statement.parameters() as usize;
@@ -218,7 +278,12 @@ impl SqlSession {
             .reads
             .begin_read(&self.connection, &ready.statement, parameters);
         let limit = self.recording.row_limit(&ready.statement, limit);
-        self.cursor = Some(Cursor::new(ready, limit, read, self.options.declares_types));
+        self.cursor = Some(Cursor::new(
+            ready,
+            limit,
+            read,
+            self.session.options.declares_types,
+        ));
         Ok(self.fetch_from(first)?)
     }
 
@@ -226,7 +291,7 @@ impl SqlSession {
         // A write has already made its changes, so only reads are checked again.
         let reads = |cursor: &Cursor| cursor.statement().is_readonly();
         if self.cursor.as_ref().is_some_and(reads)
-            && let Err(denied) = self.permissions.check_used(&self.connection)
+            && let Err(denied) = self.session.permissions.check_used(&self.connection)
         {
             drop(self.end_query());
             return Err(denied);
@@ -243,7 +308,7 @@ impl SqlSession {
     fn fetch_from(&mut self, step: Step) -> Result<Reply, Error> {
         let has_write_lock = self.has_write_lock();
         let cursor = self.cursor.as_mut().expect("the query is running");
-        let fetched = cursor.fetch(&self.connection, step, self.rows_memory.as_mut());
+        let fetched = cursor.fetch(&self.connection, step, self.session.rows_memory.as_mut());
         if fetched.is_last {
             let ended = self.end_query();
             if fetched.commits {

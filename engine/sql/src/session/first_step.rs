@@ -1,13 +1,19 @@
 //! Starts a statement: the checks before its first step, and the bookkeeping after it.
 
-use ringlite_replica::request::{Account, SessionOptions};
-use ringlite_replica::{Error, ShardPlace, rows::Value};
+use std::sync::Arc;
+
+use ringlite_replica::request::{Account, SessionCounts};
+use ringlite_replica::{Error, rows::Value};
 use ringlite_syntax::literal::quoted;
 use rusqlite::ffi;
 
+use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
 use super::marks::Marks;
-use super::{SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild};
+use super::{
+    Session, SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild,
+    statistics,
+};
 use crate::access::Access;
 use crate::authorizer;
 use crate::memory::{HEAP_IN_USE, is_heap_exceeded};
@@ -25,10 +31,14 @@ impl SqlSession {
     /// Checks that a statement may run now.
     fn admit(&mut self, statement: &mut Statement) -> Result<(), Stop> {
         statement.renew()?;
-        self.permissions.check(&self.connection, statement)?;
+        self.session
+            .permissions
+            .check(&self.connection, statement)?;
         self.deletion.check(statement)?;
-        if self.options.is_transaction || self.was_borrowed {
-            self.configuration.check_transaction_end(statement)?;
+        if self.session.options.is_transaction || self.was_borrowed {
+            self.session
+                .configuration
+                .check_transaction_end(statement)?;
         }
         // SQLite counts the EXPLAIN of a write as a write, although it does not run it.
         if !statement.is_readonly() && !statement.explains() {
@@ -63,11 +73,20 @@ impl SqlSession {
         statement: &mut Statement,
         parameters: &[Value],
     ) -> Result<Step, Stop> {
-        let account = self.access.as_ref().map_or(Account::NODE, Access::account);
+        let account = self
+            .session
+            .access
+            .as_ref()
+            .map_or(Account::NODE, Access::account);
         statement.begin_call(self.stopper(), account);
-        let started = self.start_with_retries(statement, parameters);
+        let counts = self.connection.counts();
+        let started = self.start_with_retries(statement, parameters, counts);
         if matches!(started, Err(Stop::NeedsWriteLock)) {
+            self.connection.set_counts(counts);
             statement.postpone_call();
+        } else if statement.may_change_schema() {
+            // SQLite recompiles only those statements that read a table.
+            self.statements.clear();
         }
         started
     }
@@ -76,8 +95,10 @@ impl SqlSession {
         &mut self,
         statement: &mut Statement,
         parameters: &[Value],
+        counts: SessionCounts,
     ) -> Result<Step, Stop> {
         for _ in 0..START_ATTEMPTS_MAX {
+            self.connection.set_counts(counts);
             if let Some(step) = self.try_start(statement, parameters)? {
                 return Ok(step);
             }
@@ -94,7 +115,10 @@ impl SqlSession {
         parameters: &[Value],
     ) -> Result<Option<Step>, Stop> {
         self.recording.note_statement(statement);
-        let defers_drops = self.configuration.apply_foreign_keys(&self.connection)?;
+        let defers_drops = self
+            .session
+            .configuration
+            .apply_foreign_keys(&self.connection)?;
         self.admit(statement)?;
         if statement.special().is_some() {
             if self.in_transaction() {
@@ -115,9 +139,9 @@ impl SqlSession {
         let was_open = connection.in_transaction();
         let context = rebuild::Context {
             connection,
-            configuration: &mut self.configuration,
-            permissions: &mut self.permissions,
-            marks: Marks::new(connection, self.access.as_ref()),
+            configuration: &mut self.session.configuration,
+            permissions: &mut self.session.permissions,
+            marks: Marks::new(connection, self.session.access.as_ref()),
         };
         let parent = self
             .rebuilds
@@ -125,11 +149,7 @@ impl SqlSession {
         if !binds_first {
             statement.bind(parameters)?;
         }
-        let is_captured = self.capture.before_step(connection, statement);
-        if statement.triggers_read_changes() && statement.is_write_of_rows() {
-            // Its trigger calls `changes()`, and must get the connection's own count.
-            self.connection.change_counts().note_write();
-        }
+        let is_captured = before_step(connection, &mut self.capture, statement);
         let recompilations = statement.recompilations();
         let (watch, is_costly) = (connection.watch(), statement.is_costly());
         let step =
@@ -146,14 +166,21 @@ impl SqlSession {
         if self.must_restart(statement, &stepped, takes_snapshots && is_recompiled)? {
             return Ok(None);
         }
-        let stepped = self.note_first_step(statement, stepped);
-        match is_captured {
-            Ok(false) => stepped.map(Some),
-            _ => self
-                .capture
-                .after_step(&self.connection, statement, stepped)
-                .map(Some),
+        let step = self.note_first_step(statement, stepped)?;
+        self.after_step(statement, is_captured == Ok(true))?;
+        if step == Step::Done {
+            self.connection.end_implicit(statement, None)?;
         }
+        Ok(Some(step))
+    }
+
+    /// Adds what has to commit with a statement that has made its changes.
+    fn after_step(&self, statement: &mut Statement, is_captured: bool) -> Result<(), Error> {
+        let mut added = statistics::after_step(&self.connection, statement);
+        if is_captured {
+            added = added.and_then(|()| self.capture.after_step(statement));
+        }
+        added.inspect_err(|_| self.connection.undo(statement))
     }
 
     /// Whether a statement has to start again after its first step. If so, it has been reset.
@@ -173,12 +200,7 @@ impl SqlSession {
         }
         if statement.take_outdated() {
             drop(self.connection.reset(statement));
-            return if self.is_writer {
-                // The retry decides again on which connection it runs.
-                Err(Stop::NeedsWriteLock)
-            } else {
-                Ok(true)
-            };
+            return Ok(true);
         }
         if is_outdated_snapshot(stepped) {
             drop(self.connection.reset(statement));
@@ -194,7 +216,7 @@ impl SqlSession {
         parameters: &[Value],
     ) -> Result<Step, Error> {
         statement.bind(parameters)?;
-        let (connection, access) = (&self.connection, self.access.as_ref());
+        let (connection, access) = (&self.connection, self.session.access.as_ref());
         match statement.special() {
             Some(Special::DeleteDatabase) => {
                 let is_first = !self.reads.has_statements();
@@ -205,15 +227,17 @@ impl SqlSession {
             Some(Special::AdoptVirtualTable(value)) => {
                 adoption::adopt_virtual_table(connection, value).map(|()| Step::Done)
             }
-            Some(Special::Capture(pragma)) => {
-                self.capture
-                    .configure(connection, &mut self.configuration, statement, pragma)
-            }
+            Some(Special::Capture(pragma)) => self.capture.configure(
+                connection,
+                &mut self.session.configuration,
+                statement,
+                pragma,
+            ),
             _ => {
                 attached::admit(connection, access, statement, parameters)?;
                 let stepped = self.attachments.step(connection, statement);
                 self.capture.forget_check();
-                self.permissions.reload(connection, access);
+                self.session.permissions.reload(connection, access);
                 stepped
             }
         }
@@ -229,13 +253,13 @@ impl SqlSession {
         self.deletion.note_statement(&self.connection, statement);
         let has_run = stepped.is_ok() || !statement.is_expired();
         let stepped = stepped.map_err(|error| stop_of(statement, error));
-        if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
-        {
+        if has_run && statement.is_write_of_rows() && !statement.explains() {
             self.connection.change_counts().note_write();
         }
         if stepped.is_ok() {
-            self.permissions.note_used(statement);
-            self.configuration
+            self.session.permissions.note_used(statement);
+            self.session
+                .configuration
                 .note_statement(&self.connection, statement)?;
         }
         if matches!(stepped, Ok(Step::Done))
@@ -252,30 +276,25 @@ impl SqlSession {
         if !self.reads.can_validate(&self.connection) {
             return Ok(false);
         }
-        match self.connect_for_validation()? {
-            Some(newest) => self.reads.renew(&self.connection, &newest.connection),
-            None => Ok(false),
-        }
+        let mut newest = self.connect_for_validation()?;
+        newest.refresh_schemas();
+        let renewed = self.reads.renew(&self.connection, &newest.connection);
+        drop(newest.release());
+        renewed
     }
 
-    /// Opens a session with the same user and read settings, which sees the newest snapshot. `None`
-    /// if the settings cannot be applied.
-    fn connect_for_validation(&self) -> Result<Option<Self>, Error> {
+    /// A session with the same user and settings, which sees the newest snapshot.
+    fn connect_for_validation(&self) -> Result<Box<Self>, Error> {
+        let own = &self.session;
+        // A name that refers to a temporary table here may refer to a forbidden table there.
+        let mut session = Session::new(Arc::clone(&own.pool), own.options, own.access.clone());
+        session.settings = authorizer::settings(self.connection.sqlite());
+        session.cache_size = own.cache_size;
         // The run must not move to a worker while it opens a connection.
         self.connection.watch().set_committing(true);
-        let newest = Self::connect(
-            self.database_id,
-            self.connection.database(),
-            SessionOptions::default(),
-            RunLimits::default().check_steps,
-            None,
-            ShardPlace::LONE,
-        );
+        let newest = session.connect();
         self.connection.watch().set_committing(false);
-        let mut newest = newest?;
-        newest.set_environment(self.connection.environment())?;
-        // A name that refers to a temporary table here may refer to a forbidden table there.
-        newest.run_for(self.access.clone());
+        let newest = newest.map_err(|(_, error)| error)?;
         let limits = RunLimits {
             statement_time: read_validation::TIME_MAX,
             ..RunLimits::default()
@@ -283,9 +302,23 @@ impl SqlSession {
         newest.connection.watch().begin(&limits, false, false);
         // It has no coroutine, so a read that calls a slow function counts as changed.
         newest.connection.watch().stay();
-        let settings = authorizer::settings(self.connection.sqlite()).for_reads();
-        Ok(newest.set_settings(&settings).is_ok().then_some(newest))
+        Ok(newest)
     }
+}
+
+/// Prepares the transaction for a statement's first step. Returns whether its changes are captured.
+fn before_step(
+    connection: &SessionConnection,
+    capture: &mut ChangeCapture,
+    statement: &Statement,
+) -> Result<bool, Error> {
+    let is_captured = capture.before_step(connection, statement)?;
+    statistics::before_step(connection, statement)?;
+    if statement.triggers_read_changes() && statement.is_write_of_rows() && !statement.explains() {
+        connection.begin_implicit(statement)?;
+        connection.use_own_changes()?;
+    }
+    Ok(is_captured)
 }
 
 /// Binding can move the run to a worker, and so can the recompilation that some bindings cause.

@@ -30,6 +30,12 @@ impl PermissionChecks {
         }
     }
 
+    /// Makes a connection that the session has just taken enforce them.
+    pub(super) fn apply(&mut self, connection: &SessionConnection, access: Option<&Access>) {
+        authorizer::allow(connection.sqlite(), self.allowed.clone());
+        self.refresh(connection, access);
+    }
+
     /// Loads the account's permissions in all current databases of the connection.
     pub(super) fn reload(&mut self, connection: &SessionConnection, access: Option<&Access>) {
         self.allowed = access.map(|access| Arc::new(access.allowed_in(&connection.databases())));

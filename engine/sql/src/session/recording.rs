@@ -12,9 +12,10 @@ use ringlite_replica::{
 use super::connection::SessionConnection;
 use super::replay::check_replay;
 use crate::access::Access;
-use crate::authorizer;
 use crate::progress::{self, BatchEncoder, Progress, ResumePoint};
+use crate::settings::Settings;
 use crate::statement::Statement;
+use crate::{authorizer, counts};
 
 /// The first batch of a tagged write's rows may be this large, so that every result that is small
 /// enough to be recorded is complete in it.
@@ -209,8 +210,9 @@ pub(super) fn batch_reply(
 ) -> Reply {
     Reply::Batch {
         answers,
-        has_state: authorizer::has_state(connection.sqlite()),
-        counts: connection.counts(),
+        has_state: connection.has_own_state()
+            || authorizer::settings(connection.sqlite()) != Settings::NONE,
+        counts: counts::or_zero(connection.counts()),
     }
 }
 

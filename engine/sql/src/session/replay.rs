@@ -9,6 +9,7 @@ use ringlite_syntax::statement_text::statement_starts;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
+use super::script::Script;
 use crate::access::{Access, not_authorized};
 use crate::progress::Progress;
 use crate::statement::{Special, Statement};
@@ -73,11 +74,17 @@ fn check_result(
     let reveals_nothing = stored_error
         .is_some_and(|it| it.code() == ffi::SQLITE_AUTH || *it == Error::OutcomeUnknown);
     let own = connection.database().name();
+    let Ok(script) = Script::new(sql) else {
+        return Ok(());
+    };
     for text in statement_starts(sql) {
         if connection.watch().must_stop() {
             return Err(Error::interrupted());
         }
-        match Statement::prepare(connection.sqlite(), text) {
+        match Statement::prepare(
+            connection.sqlite(),
+            script.for_sqlite(sql.len() - text.len()),
+        ) {
             Ok((statement, _)) => {
                 if let Some(Special::Attach(name)) = statement.as_ref().and_then(Statement::special)
                 {

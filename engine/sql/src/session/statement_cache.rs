@@ -1,97 +1,47 @@
-//! A session's compiled statements: those that its client has prepared, and a cache of recently
-//! used SQL texts.
+//! A connection's compiled statements, by their texts. All are for its current schema.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
+use std::sync::Arc;
 
-use ringlite_replica::{
-    Error,
-    request::{Reply, StatementId},
-};
-use rusqlite::ffi;
-
-use super::connection::SessionConnection;
-use super::empty_statement;
-use super::prepared::{Prepared, PreparedStatements};
 use crate::statement::Statement;
 
-/// The number of statements in the cache of a session, and in that of the shared writer.
-const TEXT_CACHE_STATEMENTS: usize = 32;
-const SHARED_CACHE_STATEMENTS: usize = 128;
-/// The limit for their total memory. Most take 1 to 5 KiB each, but a short text over nested views
+/// The limits of a cache. Most statements take 1 to 5 KiB each, but a short text over nested views
 /// may take megabytes.
-const TEXT_CACHE_BYTES_MAX: usize = 1 << 20;
-/// A longer text is not cached: an application that puts its values into the SQL does not send the
-/// same text again.
-const TEXT_CACHE_TEXT_BYTES_MAX: usize = 8 << 10;
-
-/// To find a cached statement at the start of a script, this many semicolons are tried as its end.
-const SEMICOLONS_MAX: usize = 2;
-
-/// A cached statement, with its memory use.
-struct Compiled {
-    statement: Statement,
+#[derive(Clone, Copy)]
+struct Limits {
+    statements: usize,
     bytes: usize,
 }
 
-/// Compiled statements by their texts, the most recently used first.
-struct StatementCache {
-    kept: VecDeque<(Box<str>, Compiled)>,
-    statements_max: usize,
-    /// Their total memory use.
-    bytes: usize,
-}
+const TEXTS_MAX: Limits = Limits {
+    statements: 256,
+    bytes: 1 << 20,
+};
+/// Some clients prepare each text once, and never finalize it.
+const PREPARED_MAX: Limits = Limits {
+    statements: 1_024,
+    bytes: 16 << 20,
+};
+/// A longer text is not cached unless it is prepared: an application that puts its values into the
+/// SQL does not send the same text again.
+const TEXT_BYTES_MAX: usize = 8 << 10;
 
-impl StatementCache {
-    fn new(statements_max: usize) -> Self {
-        Self {
-            kept: VecDeque::new(),
-            statements_max,
-            bytes: 0,
-        }
-    }
-
-    fn take(&mut self, text: &str) -> Option<(Box<str>, Statement)> {
-        let at = self.kept.iter().position(|(known, _)| **known == *text)?;
-        let (known, Compiled { statement, bytes }) = self.kept.remove(at)?;
-        self.bytes -= bytes;
-        Some((known, statement))
-    }
-
-    /// Takes the first statement of a text, if it is cached. A text that was once compiled as a
-    /// whole statement is also one at the start of any other text, since SQLite stops reading at
-    /// its semicolon.
-    fn take_first_of(&mut self, text: &str) -> Option<(Box<str>, Statement)> {
-        let semicolons = memchr::memchr_iter(b';', text.as_bytes()).take(SEMICOLONS_MAX);
-        let ends = semicolons.map(|at| at + 1).filter(|end| *end < text.len());
-        std::iter::once(text.len())
-            .chain(ends)
-            .find_map(|end| self.take(&text[..end]))
-    }
-
-    /// Caches a statement, and evicts the least recently used ones if necessary.
-    fn keep(&mut self, text: Box<str>, mut statement: Statement) {
-        let bytes = statement.memory_bytes();
-        if text.len() > TEXT_CACHE_TEXT_BYTES_MAX || bytes > TEXT_CACHE_BYTES_MAX {
-            return;
-        }
-        self.bytes += bytes;
-        self.kept.push_front((text, Compiled { statement, bytes }));
-        while (self.kept.len() > self.statements_max || self.bytes > TEXT_CACHE_BYTES_MAX)
-            && let Some((_, oldest)) = self.kept.pop_back()
-        {
-            self.bytes -= oldest.bytes;
-        }
-    }
-
-    fn has_space_for(&self, bytes: usize) -> bool {
-        self.kept.len() < self.statements_max && self.bytes + bytes <= TEXT_CACHE_BYTES_MAX
-    }
+/// How a client has passed a statement. Texts that are sent once must not evict prepared ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Text,
+    Prepared,
 }
 
 /// Where a statement is kept while it is not running.
-pub(super) enum Home {
-    Prepared(StatementId),
-    Text(Box<str>),
+pub(super) struct Home {
+    origin: Origin,
+    /// The whole text that SQLite was given, including any later statements. `None` if it is long.
+    key: Option<Arc<str>>,
+    /// How much of that text SQLite has read.
+    length: usize,
+    /// The value of [`Statements::generation`] at its compilation.
+    generation: u64,
 }
 
 /// One statement of a text, ready to run.
@@ -102,171 +52,127 @@ pub(super) struct Ready {
     pub(super) end: usize,
 }
 
-/// A compiled statement, or `None` for a text without one, and the offset of the rest of the text.
-type Compilation = Result<(Option<Statement>, usize), Error>;
+struct Entry {
+    statement: Statement,
+    length: usize,
+    bytes: usize,
+    /// The value of [`Cache::uses`] at its last use.
+    used: u64,
+}
 
-/// All statements of a session that are not running.
+#[derive(Default)]
+struct Cache {
+    entries: HashMap<Arc<str>, Entry>,
+    /// Their total memory use.
+    bytes: usize,
+    uses: u64,
+}
+
+impl Cache {
+    fn take(&mut self, text: &str) -> Option<(Arc<str>, Entry)> {
+        let (key, entry) = self.entries.remove_entry(text)?;
+        self.bytes -= entry.bytes;
+        Some((key, entry))
+    }
+
+    fn keep(&mut self, key: Arc<str>, mut statement: Statement, length: usize, max: Limits) {
+        let bytes = statement.memory_bytes() + key.len();
+        if bytes > max.bytes {
+            return;
+        }
+        self.uses += 1;
+        let entry = Entry {
+            statement,
+            length,
+            bytes,
+            used: self.uses,
+        };
+        self.bytes += bytes;
+        self.bytes -= self.entries.insert(key, entry).map_or(0, |old| old.bytes);
+        while self.entries.len() > max.statements || self.bytes > max.bytes {
+            self.evict();
+        }
+    }
+
+    /// Removes the least recently used quarter, so that this is seldom needed.
+    fn evict(&mut self) {
+        let mut used = Vec::from_iter(self.entries.values().map(|it| it.used));
+        let newest_evicted = *used.select_nth_unstable(self.entries.len() / 4).1;
+        self.entries.retain(|_, it| it.used > newest_evicted);
+        self.bytes = self.entries.values().map(|it| it.bytes).sum();
+    }
+}
+
+/// All statements of a connection that are not running.
+#[derive(Default)]
 pub(super) struct Statements {
-    prepared: PreparedStatements,
-    texts: StatementCache,
+    texts: Cache,
+    prepared: Cache,
+    /// How often they were all dropped. One that was running then is not kept either.
+    generation: u64,
 }
 
 impl Statements {
-    pub(super) fn new() -> Self {
-        Self {
-            prepared: PreparedStatements::new(),
-            texts: StatementCache::new(TEXT_CACHE_STATEMENTS),
-        }
+    pub(super) fn clear(&mut self) {
+        (self.texts, self.prepared) = Default::default();
+        self.generation += 1;
     }
 
-    /// Replaces the cache with one for the texts of all sessions.
-    pub(super) fn enlarge_for_shared_writer(&mut self) {
-        self.texts = StatementCache::new(SHARED_CACHE_STATEMENTS);
-    }
-
-    /// Empties the cache, and keeps only the texts of the prepared statements.
-    pub(super) fn drop_compiled(&mut self) {
-        self.texts = StatementCache::new(self.texts.statements_max);
-        self.prepared.evict_before(u64::MAX);
-    }
-
-    /// Whether any of them belongs to the connection.
-    pub(super) fn has_compiled(&self) -> bool {
-        !self.texts.kept.is_empty() || self.prepared.has_compiled()
-    }
-
-    /// Prepares a statement for the client.
-    pub(super) fn prepare(
-        &mut self,
-        connection: &SessionConnection,
-        sql: &str,
-        allow_tail: bool,
-        compile: impl FnOnce(&str) -> Compilation,
-    ) -> Result<Reply, Error> {
-        reject_nul(sql)?;
-        let (statement, tail) = compile(sql)?;
-        let statement = statement.ok_or_else(empty_statement)?;
-        if !allow_tail {
-            reject_tail(connection, &sql[tail..])?;
-        }
-        self.prepared.check_capacity(sql.len())?;
-        let parameters = statement.parameters();
-        Ok(Reply::Prepared {
-            statement: self.prepared.add(statement),
-            parameters,
-            tail,
-        })
-    }
-
-    pub(super) fn finalize(&mut self, id: StatementId) -> Result<(), Error> {
-        self.prepared.finalize(id)
-    }
-
-    /// A prepared statement, if it is compiled and not running.
-    pub(super) fn prepared(&self, id: StatementId) -> Option<&Prepared> {
-        self.prepared.get(id)
-    }
-
-    pub(super) fn take_prepared(
-        &mut self,
-        id: StatementId,
-        compile: impl FnOnce(&str) -> Compilation,
-    ) -> Result<Ready, Error> {
-        let compile = |text: &str| compile(text)?.0.ok_or_else(empty_statement);
-        Ok(Ready {
-            statement: self.prepared.take(id, compile)?,
-            home: Home::Prepared(id),
-            end: 0,
-        })
-    }
-
-    /// Takes the first statement at or after `from` out of the cache, or compiles it.
-    pub(super) fn take_text(
-        &mut self,
-        sql: &str,
-        from: usize,
-        compile: impl FnOnce(&str) -> Compilation,
-    ) -> Result<Option<Ready>, Error> {
-        if from == 0 {
-            reject_nul(sql)?;
-        }
-        let text = &sql[from..];
-        // After the last statement, SQLite would find nothing, or could run out of memory although
-        // all statements have finished.
-        if text.trim_ascii().is_empty() {
-            return Ok(None);
-        }
-        if let Some((known, statement)) = self.texts.take_first_of(text) {
-            return Ok(Some(Ready {
-                statement,
-                end: from + known.len(),
-                home: Home::Text(known),
-            }));
-        }
-        let (statement, consumed) = compile(text)?;
-        let Some(statement) = statement else {
-            return Ok(None);
+    /// Takes the first statement of exactly this text, which starts at `from` in its script.
+    pub(super) fn take(&mut self, origin: Origin, text: &str, from: usize) -> Option<Ready> {
+        let (key, entry) = match origin {
+            Origin::Text if text.len() > TEXT_BYTES_MAX => return None,
+            Origin::Text => self.texts.take(text)?,
+            Origin::Prepared => self.prepared.take(text)?,
         };
-        Ok(Some(Ready {
+        Some(self.ready(origin, Some(key), (entry.statement, entry.length), from))
+    }
+
+    /// Adopts a statement that SQLite has compiled from the first `length` bytes of such a text.
+    pub(super) fn adopt(
+        &self,
+        origin: Origin,
+        text: &str,
+        (statement, length): (Statement, usize),
+        from: usize,
+    ) -> Ready {
+        let key = match origin {
+            Origin::Text => (text.len() <= TEXT_BYTES_MAX).then_some(text),
+            Origin::Prepared => Some(&text[..length]),
+        };
+        self.ready(origin, key.map(Arc::from), (statement, length), from)
+    }
+
+    fn ready(
+        &self,
+        origin: Origin,
+        key: Option<Arc<str>>,
+        (statement, length): (Statement, usize),
+        from: usize,
+    ) -> Ready {
+        let home = Home {
+            origin,
+            key,
+            length,
+            generation: self.generation,
+        };
+        Ready {
             statement,
-            home: Home::Text(text[..consumed].into()),
-            end: from + consumed,
-        }))
+            home,
+            end: from + length,
+        }
     }
 
     /// Ends the call of a statement that has been reset, and keeps it for the next one.
-    pub(super) fn keep(
-        &mut self,
-        connection: &SessionConnection,
-        mut statement: Statement,
-        home: Home,
-    ) {
+    pub(super) fn keep(&mut self, mut statement: Statement, home: Home) {
         statement.end_call();
-        if statement.may_change_schema() && connection.has_attached() {
-            // A name may now refer to a table of another database, and compiled statements do not
-            // check for that.
-            self.texts = StatementCache::new(TEXT_CACHE_STATEMENTS);
+        let (cache, max) = match home.origin {
+            Origin::Text => (&mut self.texts, TEXTS_MAX),
+            Origin::Prepared => (&mut self.prepared, PREPARED_MAX),
+        };
+        if let Some(key) = home.key.filter(|_| home.generation == self.generation) {
+            cache.keep(key, statement, home.length, max);
         }
-        match home {
-            Home::Text(text) => self.texts.keep(text, statement),
-            Home::Prepared(id) => self.prepared.put_back(id, statement),
-        }
-    }
-
-    /// The cached statement of exactly this text.
-    pub(super) fn cached(&self, text: &str) -> Option<&Statement> {
-        let found = self.texts.kept.iter().find(|(known, _)| **known == *text);
-        found.map(|(_, compiled)| &compiled.statement)
-    }
-
-    /// Whether a statement of this many bytes can be cached without an eviction.
-    pub(super) fn has_space_for(&self, bytes: usize) -> bool {
-        self.texts.has_space_for(bytes)
-    }
-}
-
-/// Rejects text after a single statement, except for whitespace and comments.
-pub(super) fn reject_tail(connection: &SessionConnection, tail: &str) -> Result<(), Error> {
-    if tail
-        .trim_matches(|c: char| c.is_ascii_whitespace() || c == ';')
-        .is_empty()
-    {
-        return Ok(());
-    }
-    match Statement::prepare(connection.sqlite(), tail) {
-        Ok((None, _)) => Ok(()),
-        _ => Err(Error::misuse(ffi::SQLITE_ERROR, "nonempty statement tail")),
-    }
-}
-
-/// SQLite would silently ignore the text after a NUL, such as a WHERE clause.
-fn reject_nul(sql: &str) -> Result<(), Error> {
-    match memchr::memchr(0, sql.trim_end_matches('\0').as_bytes()) {
-        Some(_) => Err(Error::misuse(
-            ffi::SQLITE_MISUSE,
-            "the SQL text contains a NUL character: pass such a value as a parameter",
-        )),
-        None => Ok(()),
     }
 }
 
@@ -276,9 +182,12 @@ mod tests {
 
     use ringlite_replica::request::{MayWrite, Outcome, RequestId, Source, Work};
 
+    use rusqlite::ffi;
+
     use super::*;
     use crate::session::SqlSession;
-    use crate::tests::{SESSION, connected, execute, id};
+    use crate::session::script::Script;
+    use crate::tests::{SESSION, connected, execute};
     use crate::{Resumed, RunLimits, Sql, Started};
 
     /// The memory of all statements of its connection, as SQLite counts it.
@@ -331,17 +240,10 @@ mod tests {
             );
             execute(&mut sql, &format!("SELECT {number} FROM v10 WHERE a < 0"));
         }
-        let session = sql.sessions[&SESSION].as_ref().unwrap();
-        let writer = sql.writers.take(id(1), || None).unwrap();
-        for session in [session, &writer] {
-            let bytes = statement_bytes(session);
-            // SQLite counts a little more for the connection than the sum of its statements.
-            assert!(bytes <= TEXT_CACHE_BYTES_MAX * 11 / 10, "{bytes}");
-            assert!(
-                bytes > TEXT_CACHE_BYTES_MAX / 2,
-                "{bytes}: too little is cached"
-            );
-        }
+        let bytes = statement_bytes(&sql.take_session(SESSION).unwrap());
+        // SQLite counts a little more for the connection than the sum of its statements.
+        assert!(bytes <= TEXTS_MAX.bytes * 11 / 10, "{bytes}");
+        assert!(bytes > TEXTS_MAX.bytes / 2, "{bytes}: too little is cached");
     }
 
     #[test]
@@ -349,10 +251,10 @@ mod tests {
         let (_directory, mut sql) = connected();
         execute(&mut sql, "CREATE TABLE t (a)");
         let script = "BEGIN; INSERT INTO t VALUES (';'); SELECT 1 WHERE 0; COMMIT";
-        let mut session = sql.sessions.remove(&SESSION).unwrap().unwrap();
+        let mut session = sql.take_session(SESSION).unwrap();
         let mut steps = |text: &str| {
-            let (mut from, mut known) = (0, 0);
-            while let Some(ready) = session.take_text(text, from).unwrap() {
+            let (script, mut from, mut known) = (Script::new(text).unwrap(), 0, 0);
+            while let Some(ready) = session.take_text(&script, from).unwrap() {
                 from = ready.end;
                 known += u32::from(ready.statement.take_steps() > 0);
                 session.execute_one(ready, &[]).ok().unwrap();
@@ -360,50 +262,34 @@ mod tests {
             known
         };
         assert_eq!([steps(script), steps(script)], [0, 4]);
-        let longer = format!("{script}; SELECT 2 WHERE 0");
-        assert_eq!(steps(&longer), 3);
     }
 
     #[test]
-    fn the_shared_writer_rejects_statements_that_it_cannot_cache() {
-        let (_directory, mut sql) = with_views(13);
-        let insert = "INSERT INTO t SELECT * FROM v13";
-        let mut session = sql.sessions.remove(&SESSION).unwrap().unwrap();
-        let unlimited = RunLimits {
-            event_loop_time: Duration::MAX,
-            ..RunLimits::default()
-        };
-        let mut accepts = |sql: &str| {
-            let shareable = session.shareable_write(&Work::execute(sql, Vec::new()));
-            session.accepts(&shareable.unwrap(), &unlimited)
-        };
-        assert!(!accepts(insert));
-        assert!(accepts("INSERT INTO t SELECT * FROM v1"));
-    }
-
-    /// The shared writer has little time for each compilation, so it could otherwise start to load
-    /// the schema again and again.
-    #[test]
-    fn the_shared_writer_loads_a_large_schema() {
+    fn a_cached_statement_is_not_taken_for_a_longer_one() {
         let (_directory, mut sql) = connected();
-        let create = |number: usize| format!("CREATE TABLE t{number} (a); ");
-        let tables: String = (0..2_000).map(create).collect();
-        execute(&mut sql, &format!("BEGIN; {tables} COMMIT"));
-        sql.set_limits(RunLimits {
-            event_loop_time: Duration::from_nanos(1),
-            ..RunLimits::default()
-        });
-        execute(&mut sql, "INSERT INTO t1 VALUES (1)");
-        execute(&mut sql, "CREATE TABLE t (a)");
-        let insert = "INSERT INTO t VALUES (1)";
-        for _ in 0..2 {
-            execute(&mut sql, insert);
+        execute(
+            &mut sql,
+            "CREATE TABLE t (a); INSERT INTO t VALUES (1), (2)",
+        );
+        let all = "UPDATE t SET a = a -- WHERE a = 1;";
+        for (text, rows) in [(all, 2), (&format!("{all}\nWHERE a = 2;"), 1)] {
+            let Outcome::Reply(reply) = execute(&mut sql, text) else {
+                panic!("{text}");
+            };
+            assert_eq!(reply.into_executed().changes, rows, "{text}");
         }
-        let writer = sql.writers.take(id(1), || None).unwrap();
-        assert!(writer.statements.cached(insert).is_some());
     }
 
-    /// Such compilations once blocked the event loop for seconds, and cost a leader its leadership.
+    /// SQLite copies any other text, so a script would take quadratic time.
+    #[test]
+    fn the_rest_of_a_script_is_passed_with_a_terminator() {
+        let script = Script::new("SELECT 1; SELECT 2; SELECT 3").unwrap();
+        let (second, third) = (script.for_sqlite(9), script.for_sqlite(19));
+        assert_eq!(third, " SELECT 3\0");
+        assert!(std::ptr::eq(&second[10..], third));
+    }
+
+    /// It would block the event loop for seconds, and cost a leader its leadership.
     #[test]
     fn a_long_compilation_moves_to_a_worker() {
         let (_directory, mut sql) = with_views(13);

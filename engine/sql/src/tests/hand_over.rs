@@ -1,124 +1,188 @@
-//! Queries on the shared writer.
+//! Sessions that share connections, and those that keep one.
 
 use super::*;
 
-const ROWS: &str = "SELECT a FROM log WHERE a >= ? ORDER BY a";
-
-fn query(sql: &str, bytes: usize) -> Work {
-    Work::Query {
-        source: Source::text(sql, vec![Value::Integer(1)]),
-        limit: RowLimit::Batches { bytes },
-    }
+/// Identifies the connection on which a session's next statement would run.
+fn next_connection(sql: &mut Sql, session: SessionId) -> usize {
+    let connected = sql.take_session(session).unwrap();
+    let address = Arc::as_ptr(connected.stopper()).addr();
+    sql.sessions.insert(session, Some(connected.release()));
+    address
 }
 
-fn values(outcome: Outcome) -> Vec<Value> {
-    match outcome {
-        Outcome::Reply(Reply::Rows(batch)) => batch.rows.concat(),
-        other => panic!("{other:?}"),
-    }
-}
-
-fn numbers(all: &[i64]) -> Vec<Value> {
-    all.iter().copied().map(Value::Integer).collect()
-}
-
-fn is_shared(sql: &mut Sql, session: SessionId, work: Work) -> bool {
-    let request = RequestId { session, serial: 1 };
-    let Ok((connection, work)) = sql.prepare_run(request, work, MayWrite::OnEventLoop) else {
-        panic!("the session exists");
-    };
-    let (is_shared, databases) = (connection.is_writer, connection.databases());
-    sql.finish(request, run::run_to_end(connection, work), &databases);
-    is_shared
+fn is_shared(sql: &mut Sql) -> bool {
+    next_connection(sql, SESSION) == next_connection(sql, OTHER)
 }
 
 #[test]
-fn only_queries_that_need_nothing_of_their_connection_are_shared() {
-    let (_directory, mut sql) = two_sessions();
-    assert!(is_shared(&mut sql, OTHER, query(ROWS, 99)));
-    for text in [
-        "SELECT ? FROM pragma_data_version",
-        "WITH w AS (SELECT ?) INSERT INTO log SELECT * FROM w RETURNING a",
-    ] {
-        assert!(!is_shared(&mut sql, OTHER, query(text, 99)), "{text}");
-    }
-    for state in [
-        "BEGIN",
-        "CREATE TEMP TABLE log (a)",
-        "PRAGMA case_sensitive_like = ON",
+fn a_connection_is_shared_unless_a_session_has_left_something_in_it() {
+    for (statement, stays_shared) in [
+        ("PRAGMA foreign_keys = ON", true),
+        ("PRAGMA journal_mode = WAL", true),
+        ("PRAGMA synchronous = NORMAL", true),
+        ("PRAGMA busy_timeout = 5000", true),
+        ("PRAGMA table_info(t)", true),
+        ("PRAGMA user_version = 3", true),
+        ("PRAGMA optimize(2)", true),
+        ("SELECT 1; PRAGMA query_only = ON", true),
+        ("DELETE FROM words", true),
+        ("SELECT * FROM words('a')", true),
+        ("INSERT INTO t VALUES (1, 1, 99)", true),
+        ("PRAGMA cache_size = 2000", false),
+        ("PRAGMA foreign_keys = OFF", false),
+        ("PRAGMA recursive_triggers = ON and more", false),
+        ("PRAGMA defer_foreign_keys = ON", false),
+        ("PRAGMA auto_vacuum = NONE", false),
+        ("PRAGMA data_version", false),
+        ("SELECT * FROM pragma_data_version", false),
+        ("BEGIN", false),
+        ("CREATE TEMP TABLE own (a)", false),
+        ("ATTACH 'other' AS other", false),
     ] {
         let (_directory, mut sql) = two_sessions();
-        assert!(is_shared(&mut sql, SESSION, query(ROWS, 99)));
-        execute(&mut sql, state);
-        assert!(!is_shared(&mut sql, SESSION, query(ROWS, 99)), "{state}");
+        (sql.create_database(id(2), "other", PageSize::DEFAULT)).unwrap();
+        write_as(&mut sql, OTHER, "CREATE VIRTUAL TABLE words USING fts5(a)");
+        sql.release_idle_connections();
+        first_value(&mut sql, SESSION, statement);
+        assert_eq!(is_shared(&mut sql), stays_shared, "{statement}");
     }
 }
 
 #[test]
-fn a_query_with_more_rows_keeps_its_snapshot_and_its_session() {
+fn sessions_with_equal_settings_share_a_connection() {
     let (_directory, mut sql) = two_sessions();
-    execute(&mut sql, "INSERT INTO log VALUES (1), (2)");
-    let (database, options) = (id(1), SessionOptions::default());
-    let stateful = SessionId(3);
-    run_as(&mut sql, stateful, Work::Connect { database, options });
-    run_as(
-        &mut sql,
-        stateful,
-        query("SELECT ? FROM pragma_data_version", 99),
-    );
-    let prepare = Work::Prepare {
-        sql: "SELECT count(*), changes() FROM log".into(),
-        allow_tail: false,
-    };
-    let Outcome::Reply(Reply::Prepared { statement, .. }) = run(&mut sql, prepare) else {
-        panic!("it is valid");
-    };
-    assert_eq!(values(run(&mut sql, query(ROWS, 1))), numbers(&[1]));
+    let settings = "PRAGMA cache_size = 77; PRAGMA case_sensitive_like = ON";
+    write_as(&mut sql, SESSION, settings);
+    assert_eq!(first_value(&mut sql, OTHER, "PRAGMA cache_size"), "-2000");
+    assert_eq!(first_value(&mut sql, OTHER, "SELECT 'a' LIKE 'A'"), "1");
+    sql.release_idle_connections();
+    assert_eq!(first_value(&mut sql, SESSION, "PRAGMA cache_size"), "77");
+    write_as(&mut sql, OTHER, settings);
+    assert!(is_shared(&mut sql));
+}
 
-    let insert = Work::Execute(text("INSERT INTO log VALUES (3)"));
-    assert!(is_shared(&mut sql, OTHER, insert));
-    assert_eq!(values(run(&mut sql, Work::Continue)), numbers(&[2]));
-    assert_eq!(values(run(&mut sql, Work::Continue)), []);
-
-    let parameters = Vec::new();
-    let source = Source::Prepared {
-        statement,
-        parameters,
-    };
-    let limit = RowLimit::Whole { bytes_max: 99 };
+#[test]
+fn a_transaction_returns_its_connection_when_it_ends() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(&mut sql, SESSION, "BEGIN; INSERT INTO log VALUES (1)");
     assert_eq!(
-        values(run(&mut sql, Work::Query { source, limit })),
-        numbers(&[3, 2])
+        first_value(&mut sql, OTHER, "SELECT count(*) FROM log"),
+        "0"
     );
-    assert!(!is_shared(&mut sql, SESSION, query(ROWS, 99)));
-    assert!(!sql.has_state(SESSION));
+    write_as(&mut sql, SESSION, "COMMIT");
+    assert!(is_shared(&mut sql));
 }
 
 #[test]
-fn a_query_that_comes_to_need_its_connection_is_still_a_read() {
+fn a_query_with_more_rows_keeps_its_snapshot() {
     let (_directory, mut sql) = two_sessions();
-    let through_cte = "WITH c AS (SELECT a FROM log) SELECT * FROM c WHERE ?";
-    execute(&mut sql, "BEGIN");
-    run(&mut sql, query(through_cte, 99));
-    execute(&mut sql, "CREATE TEMP TABLE log AS SELECT 7 AS a; END");
-    let request = RequestId {
-        session: SESSION,
-        serial: 1,
+    write_as(&mut sql, SESSION, "INSERT INTO log VALUES (1), (2)");
+    let values = |outcome| match outcome {
+        Outcome::Reply(Reply::Rows(batch)) => batch.rows.concat(),
+        other => panic!("{other:?}"),
     };
-    let ran = sql.run(request, query(through_cte, 99), MayWrite::No);
-    assert_eq!(values(ran.outcome), numbers(&[7]));
+    let (source, limit) = (text("SELECT a FROM log"), RowLimit::Batches { bytes: 1 });
+    let first = run(&mut sql, Work::Query { source, limit });
+    assert_eq!(values(first), [Value::Integer(1)]);
+    write_as(&mut sql, OTHER, "INSERT INTO log VALUES (3)");
+    assert_eq!(values(run(&mut sql, Work::Continue)), [Value::Integer(2)]);
+    assert_eq!(values(run(&mut sql, Work::Continue)), []);
+    assert!(is_shared(&mut sql) && !sql.has_state(SESSION));
 }
 
 #[test]
-fn a_long_query_leaves_a_shared_writer_to_the_writes() {
+fn a_failed_write_to_an_r_tree_leaves_no_snapshot() {
+    for own_state in ["", "CREATE TEMP TABLE own (a)"] {
+        let (_directory, mut sql) = two_sessions();
+        let schema = "CREATE VIRTUAL TABLE area USING rtree(id, low, high);
+            CREATE TRIGGER placed AFTER INSERT ON t BEGIN INSERT INTO area VALUES (new.id, 1, 2); END";
+        write_as(&mut sql, SESSION, schema);
+        write_as(&mut sql, SESSION, own_state);
+        write_as(&mut sql, OTHER, "PRAGMA recursive_triggers = ON");
+        let failure = first_value(&mut sql, SESSION, "INSERT INTO t (b) VALUES (99)");
+        assert!(failure.contains("FOREIGN KEY"), "{failure}");
+        write_as(&mut sql, OTHER, "INSERT INTO log VALUES (1)");
+        let count = first_value(&mut sql, SESSION, "SELECT count(*) FROM log");
+        assert_eq!(count, "1", "{own_state}");
+    }
+}
+
+#[test]
+fn a_view_of_constants_is_replaced_for_every_connection() {
+    let view =
+        |rate| format!("CREATE VIEW vat AS WITH r (rate) AS (VALUES ({rate})) SELECT * FROM r");
+    for begin in ["", "PRAGMA recursive_triggers = ON", "BEGIN IMMEDIATE"] {
+        let (_directory, mut sql) = two_sessions();
+        write_as(&mut sql, SESSION, &view(19));
+        write_as(&mut sql, SESSION, begin);
+        let writer = if begin.starts_with("BEGIN") {
+            SESSION
+        } else {
+            OTHER
+        };
+        assert_eq!(first_value(&mut sql, SESSION, "SELECT * FROM vat"), "19");
+        write_as(&mut sql, writer, &format!("DROP VIEW vat; {}", view(21)));
+        assert_eq!(first_value(&mut sql, SESSION, "SELECT * FROM vat"), "21");
+        write_as(&mut sql, writer, "DROP VIEW vat");
+        let dropped = first_value(&mut sql, SESSION, "SELECT * FROM vat");
+        assert!(dropped.contains("no such table"), "{begin}: {dropped}");
+    }
+}
+
+#[test]
+fn new_statistics_reach_every_connection() {
+    let numbers = "WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 2000)";
+    // The two indexes return the rows in opposite orders.
+    let schema = "CREATE TABLE u (id INTEGER PRIMARY KEY, a, b);
+        CREATE INDEX by_a ON u (a, id); CREATE INDEX by_b ON u (b, id DESC);
+        INSERT INTO u VALUES (1, 0, 0), (2, 0, 0)";
+    let edit = "UPDATE sqlite_stat1 SET stat = iif(idx = 'by_a', '2000 2000 1', '2000 1 1');
+        DELETE FROM sqlite_stat4; ANALYZE sqlite_schema";
+    for analyze in ["ANALYZE", "ANALYZE u", "PRAGMA optimize", edit] {
+        let (_directory, mut sql) = two_sessions();
+        write_as(&mut sql, SESSION, "PRAGMA recursive_triggers = ON");
+        write_as(&mut sql, OTHER, schema);
+        let few = format!("{numbers} INSERT INTO u (a, b) SELECT i, 0 FROM n LIMIT 50; ANALYZE");
+        write_as(&mut sql, OTHER, &few);
+        let many = format!("{numbers} INSERT INTO u (a, b) SELECT 0, i FROM n");
+        write_as(
+            &mut sql,
+            OTHER,
+            &format!("DELETE FROM u WHERE id > 2; {many}"),
+        );
+        let query = "SELECT id FROM u WHERE a = 0 AND b = 0";
+        assert_eq!(first_value(&mut sql, SESSION, query), "1", "{analyze}");
+        write_as(&mut sql, OTHER, analyze);
+        assert_eq!(first_value(&mut sql, SESSION, query), "2", "{analyze}");
+    }
+}
+
+#[test]
+fn a_trigger_reads_the_changes_of_its_own_session() {
     let (_directory, mut sql) = two_sessions();
-    let endless = "WITH n (i) AS (SELECT ? UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
-    let request = RequestId {
-        session: SESSION,
-        serial: 1,
-    };
-    let started = sql.start(request, query(endless, 99), MayWrite::OnEventLoop);
-    assert!(matches!(started, Started::Left { writes: false, .. }));
-    let insert = Work::Execute(text("INSERT INTO log VALUES (3)"));
-    assert!(is_shared(&mut sql, OTHER, insert));
+    let schema = "CREATE TABLE u (a); CREATE TABLE seen (a);
+        CREATE TRIGGER sees AFTER INSERT ON u BEGIN
+            INSERT INTO seen VALUES (changes());
+            DELETE FROM u WHERE 0;
+            INSERT INTO seen VALUES (changes());
+        END";
+    write_as(&mut sql, SESSION, schema);
+    write_as(&mut sql, SESSION, "INSERT INTO log VALUES (1), (2), (3)");
+    write_as(&mut sql, OTHER, "DELETE FROM log WHERE 0");
+    write_as(&mut sql, SESSION, "INSERT INTO u VALUES (1), (2)");
+    let seen = first_value(&mut sql, OTHER, "SELECT group_concat(a) FROM seen");
+    assert_eq!(seen, "3,0,3,0");
+    assert_eq!(counts(&mut sql, SESSION), [2, 2, 9].map(Value::Integer));
+}
+
+#[test]
+fn a_captured_write_next_to_a_full_text_index_counts_its_own_rows() {
+    let (_directory, mut sql) = two_sessions();
+    sql.set_format_level(ringlite_raft::FormatLevel::CHANGE_CAPTURE);
+    let schema = "CREATE VIRTUAL TABLE words USING fts5(a);
+        CREATE TRIGGER indexes AFTER INSERT ON t BEGIN INSERT INTO words VALUES (new.a); END;
+        PRAGMA capture_changes = t";
+    write_as(&mut sql, SESSION, schema);
+    write_as(&mut sql, SESSION, "INSERT INTO t (a) VALUES (1), (2), (3)");
+    assert_eq!(counts(&mut sql, SESSION)[..2], [3, 3].map(Value::Integer));
 }

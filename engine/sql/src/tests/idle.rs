@@ -10,7 +10,7 @@ fn value(sql: &mut Sql, statement: &str) -> Value {
 }
 
 #[test]
-fn a_suspended_session_keeps_its_counts_settings_and_statements() {
+fn a_session_keeps_its_counts_settings_and_statements() {
     let (_directory, mut sql) = two_sessions();
     execute(&mut sql, "INSERT INTO t (id, a) VALUES (7, 'x'), (8, 'y')");
     prepare(&mut sql, 0);
@@ -19,7 +19,7 @@ fn a_suspended_session_keeps_its_counts_settings_and_statements() {
         &mut sql,
         "PRAGMA case_sensitive_like = ON; PRAGMA foreign_keys = OFF",
     );
-    assert_eq!(sql.release_idle_connections(), 2);
+    assert_eq!(sql.release_idle_connections(), 1);
     assert!(sql.has_state(SESSION) && !sql.has_state(OTHER));
 
     assert_eq!(counts(&mut sql, SESSION), before.0);

@@ -189,7 +189,7 @@ fn a_script_that_is_stopped_between_statements_leaves_no_transaction_open() {
 }
 
 #[test]
-fn a_write_that_returns_too_much_reports_that_it_has_written() {
+fn a_write_that_returns_too_much_changes_nothing() {
     for begins in [false, true] {
         let (mut node, session) = TestNode::leading(|_| ());
         if begins {
@@ -204,7 +204,7 @@ fn a_write_that_returns_too_much_reports_that_it_has_written() {
         assert_eq!(node.reply(written), Err(Error::returned_too_much()));
         let read = node.query(session, "SELECT id FROM t", WHOLE);
         node.confirm();
-        assert!(matches!(node.reply(read), Ok(Reply::Rows(batch)) if batch.rows.len() == 2));
+        assert!(matches!(node.reply(read), Ok(Reply::Rows(batch)) if batch.rows.is_empty()));
     }
 }
 

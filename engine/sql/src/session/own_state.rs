@@ -1,0 +1,70 @@
+//! Asks SQLite what a session has left in its connection.
+
+use rusqlite::ffi;
+
+use super::configuration::defers_foreign_keys;
+use super::connection::{Control, SessionConnection};
+use crate::authorizer;
+use crate::settings::Setting;
+use crate::statement::Step;
+
+impl SessionConnection {
+    /// Whether, outside a transaction, it differs from a new connection by more than its session's
+    /// value. Other sessions could notice that.
+    pub(super) fn has_own_state(&self) -> bool {
+        self.has_temporary_database() || self.is_irreplaceable()
+    }
+
+    /// Whether its own session could notice if a new connection took its place.
+    pub(super) fn is_irreplaceable(&self) -> bool {
+        // SAFETY: the connection is open. The first two databases are `main` and `temp`.
+        let has_attached = !unsafe { ffi::sqlite3_db_name(self.sqlite().handle(), 2) }.is_null();
+        has_attached
+            || authorizer::has_untracked_pragma(self.sqlite())
+            || defers_foreign_keys(self).unwrap_or(true)
+            || self.has_temporary_objects()
+    }
+
+    /// SQLite opens it on first use, and never closes it.
+    fn has_temporary_database(&self) -> bool {
+        // SAFETY: the connection is open, and the name is NUL-terminated.
+        !unsafe { ffi::sqlite3_db_filename(self.sqlite().handle(), c"temp".as_ptr()) }.is_null()
+    }
+
+    /// Whether the session has a temporary table, view or trigger. True if that is unknown.
+    pub(super) fn has_temporary_objects(&self) -> bool {
+        let find = || {
+            // Outside a transaction, any query ends a `PRAGMA defer_foreign_keys`.
+            let defers = defers_foreign_keys(self)?;
+            let mut query = self.control(Control::FindTemporaryObject)?;
+            let found = query.step();
+            query.reset()?;
+            if defers {
+                (self.internal()).run(&Setting::defer_foreign_keys(true).statement())?;
+            }
+            found
+        };
+        self.has_temporary_database() && find() != Ok(Step::Done)
+    }
+
+    /// Whether no schema has a transaction. Each running statement that uses a database holds one,
+    /// including those of virtual tables.
+    pub(super) fn has_no_snapshot(&self) -> bool {
+        // SAFETY: the connection is open. A null name stands for all of its schemas.
+        let state = unsafe { ffi::sqlite3_txn_state(self.sqlite().handle(), std::ptr::null()) };
+        state == ffi::SQLITE_TXN_NONE
+    }
+
+    /// Whether nothing of an earlier statement can affect the next one.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.sqlite().is_autocommit()
+            && self.has_no_snapshot()
+            && !self.watch().has_failed_comparison()
+            && !self.is_ended()
+    }
+
+    /// Whether a WAL rollback, or the removal of the database, has invalidated it.
+    pub(super) fn is_ended(&self) -> bool {
+        ringlite_vfs::is_ended(self.sqlite(), "main")
+    }
+}

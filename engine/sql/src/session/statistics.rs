@@ -1,0 +1,41 @@
+//! Makes the statistics of an `ANALYZE` reach all connections on all nodes.
+//!
+//! Other connections load statistics only with the schema. So the transaction that renews them also
+//! raises the schema version.
+
+use ringlite_replica::Error;
+use ringlite_syntax::literal::quoted;
+use rusqlite::config::DbConfig;
+
+use super::connection::SessionConnection;
+use crate::statement::Statement;
+
+const DEFENSIVE: DbConfig = DbConfig::SQLITE_DBCONFIG_DEFENSIVE;
+
+/// Precedes the first step of a statement.
+pub(super) fn before_step(
+    connection: &SessionConnection,
+    statement: &Statement,
+) -> Result<(), Error> {
+    let may_analyze = statement.optimizes() || !statement.analyzed().is_empty();
+    match may_analyze && !statement.explains() {
+        true => connection.begin_implicit(statement),
+        false => Ok(()),
+    }
+}
+
+/// Follows a successful first step, in which all analysis takes place.
+pub(super) fn after_step(
+    connection: &SessionConnection,
+    statement: &Statement,
+) -> Result<(), Error> {
+    for schema in (statement.analyzed().iter()).filter(|_| !statement.explains()) {
+        let (internal, schema) = (connection.internal(), quoted(schema));
+        let pragma = format!("PRAGMA {schema}.schema_version");
+        let next = (internal.number(&pragma)? as i32).wrapping_add(1);
+        connection.set_flag(DEFENSIVE, false)?;
+        let raised = internal.run(&format!("{pragma} = {next}"));
+        connection.set_flag(DEFENSIVE, true).and(raised)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! A session as a value: all that its client can observe between two transactions, except for
+//! temporary objects and attached databases.
+
+use std::sync::Arc;
+
+use ringlite_replica::request::{Batch, SessionCounts, SessionOptions};
+use ringlite_statistics::Postponed;
+
+use super::configuration::Configuration;
+use super::permissions::PermissionChecks;
+use super::pool::Pool;
+use super::prepared::PreparedTexts;
+use crate::access::Access;
+use crate::memory::Reservation;
+use crate::settings::Settings;
+
+/// A session, without a connection. [`Session::connect`] gives it one.
+pub(crate) struct Session {
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) options: SessionOptions,
+    /// The account for which it runs. `None` for the node itself.
+    pub(super) access: Option<Access>,
+    pub(super) permissions: PermissionChecks,
+    /// While it has a connection, that has the current values of these three.
+    pub(super) settings: Settings,
+    pub(super) cache_size: Option<i64>,
+    pub(super) counts: SessionCounts,
+    pub(super) configuration: Configuration,
+    pub(crate) prepared: PreparedTexts,
+    /// Its statement that waits for the write lock.
+    pub(crate) postponed: Option<Postponed>,
+    /// If the rows of its run count in the memory budget: those that are not delivered yet.
+    pub(crate) rows_memory: Option<Reservation>,
+}
+
+impl Session {
+    pub(crate) fn new(
+        pool: Arc<Pool>,
+        options: SessionOptions,
+        access: Option<Access>,
+    ) -> Box<Self> {
+        Box::new(Self {
+            pool,
+            options,
+            access,
+            permissions: PermissionChecks::default(),
+            settings: Settings::NONE,
+            cache_size: None,
+            counts: SessionCounts::default(),
+            configuration: Configuration::default(),
+            prepared: PreparedTexts::new(),
+            postponed: None,
+            rows_memory: None,
+        })
+    }
+
+    /// A session without settings is reused for other clients, who must not inherit its hint.
+    pub(crate) fn begin_batch(&mut self, batch: &Batch) {
+        let has_started = !batch.progress.answers.is_empty() || batch.progress.from > 0;
+        if batch.counts.is_some() || batch.is_standalone && !has_started {
+            self.cache_size = None;
+        }
+    }
+
+    /// Whether all settings have the values of a new session.
+    pub(crate) fn has_initial_settings(&self) -> bool {
+        let default = self.pool.environment().foreign_keys.get();
+        self.settings.iter().all(|it| it.is_initial(default))
+    }
+}

@@ -1,0 +1,105 @@
+//! Batches that are whole requests, on a session that has served others.
+
+use ringlite_replica::request::{Batch, BatchStatement, BatchUse, StatementResult};
+
+use super::*;
+
+fn request(texts: &[&str]) -> Batch {
+    let statement = |sql: &&str| BatchStatement {
+        sql: (*sql).into(),
+        ..BatchStatement::default()
+    };
+    Batch {
+        is_standalone: true,
+        ..Batch::new(texts.iter().map(statement).collect(), BatchUse::Both)
+    }
+}
+
+/// The number of results, and the positions of those that have failed with this cause.
+fn failures(sql: &mut Sql, batch: Batch, cause: &str) -> (usize, Vec<usize>) {
+    let Outcome::Reply(Reply::Batch { answers, .. }) = run(sql, Work::Batch(batch)) else {
+        panic!("the batch has failed as a whole");
+    };
+    let failed = answers
+        .iter()
+        .enumerate()
+        .filter_map(|(at, (it, _))| match it {
+            StatementResult::Failed(error) => {
+                assert!(error.to_string().contains(cause), "{error}");
+                Some(at)
+            }
+            _ => None,
+        });
+    (answers.len(), failed.collect())
+}
+
+#[test]
+fn a_count_cannot_be_read_before_the_request_has_set_it() {
+    let (_directory, mut sql) = two_sessions();
+    let view = "CREATE VIEW latest AS SELECT last_insert_rowid(); INSERT INTO t (a) VALUES (1)";
+    write_as(&mut sql, SESSION, view);
+    let texts = [
+        "SELECT * FROM latest",
+        "INSERT INTO log VALUES (changes())",
+        "DELETE FROM log",
+        "SELECT changes(), total_changes()",
+        "SELECT last_insert_rowid()",
+        "INSERT INTO t (id) VALUES (0)",
+        "SELECT * FROM latest",
+    ];
+    let failed = failures(&mut sql, request(&texts), "has no value");
+    assert_eq!(failed, (7, vec![0, 1, 4]));
+}
+
+#[test]
+fn merged_requests_do_not_see_the_counts_of_each_other() {
+    let (_directory, mut sql) = two_sessions();
+    let (insert, follow) = (
+        "INSERT INTO log VALUES (1)",
+        "INSERT INTO log VALUES (last_insert_rowid())",
+    );
+    let merged = Batch {
+        merged_at: vec![2],
+        ..request(&[insert, follow, follow])
+    };
+    assert_eq!(failures(&mut sql, merged, "has no value"), (3, vec![2]));
+}
+
+#[test]
+fn the_statement_whose_state_is_left_behind_fails() {
+    let (create, insert) = ("CREATE TEMP TABLE own (a)", "INSERT INTO log VALUES (1)");
+    let (setting, version) = ("PRAGMA foreign_keys = OFF", "PRAGMA user_version = 1");
+    for (texts, is_transaction, failed, rows) in [
+        (&[insert, create, insert][..], false, (3, vec![1]), 2),
+        (&[insert, create, insert], true, (2, vec![1]), 0),
+        (&[create, insert, "DROP TABLE own"], true, (3, vec![]), 1),
+        (&[insert, setting, version], false, (3, vec![1]), 1),
+        (&[insert, setting, version], true, (2, vec![1]), 0),
+        (&[setting, insert], false, (2, vec![]), 1),
+    ] {
+        let (_directory, mut sql) = two_sessions();
+        let batch = Batch {
+            is_transaction,
+            ..request(texts)
+        };
+        let found = failures(&mut sql, batch, "until the end of its HTTP request");
+        assert_eq!(found, failed, "{texts:?}");
+        assert_eq!(count(&mut sql, "log"), Value::Integer(rows), "{texts:?}");
+    }
+}
+
+#[test]
+fn a_write_whose_rows_are_too_large_changes_nothing() {
+    let large = "INSERT INTO log VALUES (1), (2), (3) RETURNING zeroblob(30000000)";
+    let (_directory, mut sql) = two_sessions();
+    assert_eq!(
+        failures(&mut sql, request(&[large]), "rolled back"),
+        (1, vec![0])
+    );
+    let texts = ["BEGIN", large, "INSERT INTO log VALUES (4)", "COMMIT"];
+    assert_eq!(
+        failures(&mut sql, request(&texts), "rolled back").1,
+        [1, 2, 3]
+    );
+    assert_eq!(count(&mut sql, "log"), Value::Integer(0));
+}

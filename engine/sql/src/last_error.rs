@@ -6,6 +6,7 @@ use ringlite_replica::Error;
 use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database, Refusal};
 use rusqlite::{Connection, ffi};
 
+use super::depth;
 use super::limits::{LENGTH_MAX, heap_bytes_of_others, heap_limit};
 use super::memory::{HEAP_IN_USE, HEAP_PARTLY_IN_USE};
 use super::schemas::schemas;
@@ -13,6 +14,9 @@ use super::watch::allocations::take_oversized;
 
 /// The connection's last error, with SQLite's message unless a better one is known.
 pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
+    if let Some(too_deep) = depth::take_error() {
+        return too_deep;
+    }
     // SAFETY: the connection is open, and SQLite has a message for each error. It is copied before
     // the next call on the connection.
     let (extended, message) = unsafe {

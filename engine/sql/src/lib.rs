@@ -20,6 +20,7 @@ mod capture;
 mod coroutine;
 mod counts;
 mod databases;
+pub mod depth;
 pub mod direct;
 pub mod functions;
 mod idle;

@@ -7,6 +7,7 @@ use ringlite_runtime::machine::memory_limit;
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
+use super::depth::{self, EXPRESSION_DEPTH_MAX, PARSER_DEPTH_MAX};
 use super::watch::allocations;
 
 /// The maximum size of a string, BLOB or row, in bytes. Larger transactions would not fit into a
@@ -24,9 +25,8 @@ const LIMITS: [(Limit, i32); 13] = [
     (Limit::SQLITE_LIMIT_LENGTH, LENGTH_MAX),
     (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX as i32),
     (Limit::SQLITE_LIMIT_COLUMN, 2_000),
-    // Compiling recurses on the thread's stack.
-    (Limit::SQLITE_LIMIT_EXPR_DEPTH, 1_000),
-    (Limit::SQLITE_LIMIT_PARSER_DEPTH, 2_500),
+    (Limit::SQLITE_LIMIT_EXPR_DEPTH, EXPRESSION_DEPTH_MAX),
+    (Limit::SQLITE_LIMIT_PARSER_DEPTH, PARSER_DEPTH_MAX),
     (Limit::SQLITE_LIMIT_COMPOUND_SELECT, 500),
     // An instruction takes 24 bytes.
     (Limit::SQLITE_LIMIT_VDBE_OP, 5_000_000),
@@ -69,14 +69,16 @@ pub(super) fn heap_bytes_of_others(connection: &Connection) -> usize {
         ffi::SQLITE_DBSTATUS_SCHEMA_USED,
         ffi::SQLITE_DBSTATUS_STMT_USED,
     ];
-    let own_bytes = kinds.map(|kind| {
+    let bytes_of = |kind| {
         let (mut bytes, mut peak) = (0, 0);
         // SAFETY: the connection is open, and both pointers are valid.
         unsafe {
             ffi::sqlite3_db_status(connection.handle(), kind, &raw mut bytes, &raw mut peak, 0)
         };
         bytes as usize
-    });
+    };
+    // Measuring a schema walks its expressions.
+    let own_bytes = depth::guarded(|| kinds.map(bytes_of));
     heap_bytes().saturating_sub(own_bytes.iter().sum())
 }
 
@@ -134,6 +136,7 @@ pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
 pub(super) fn bound_heap() {
     // The calls below initialise SQLite, after which its allocator cannot be changed.
     allocations::install();
+    depth::warn_if_replaced();
     let share = memory_limit::for_sqlite().and_then(|bytes| i64::try_from(bytes).ok());
     let default = HAS_DEFAULT_HEAP_LIMIT
         .load(Ordering::Relaxed)

@@ -7,7 +7,8 @@ use std::time::Duration;
 use ringlite_replica::request::{ConnectionState, Outcome, RequestId, StopReason, Work};
 use ringlite_vfs::{Missing, with_disk_wait};
 
-use super::coroutine::{Coroutine, CoroutineResult, Pauser, Stack};
+use super::coroutine::Stack;
+use super::depth::{GuardedCoroutine, guarded};
 use super::schemas::SessionDatabase;
 use super::session::SqlSession;
 use super::watch::Stopper;
@@ -17,7 +18,7 @@ use super::watch::thread_bound::SendRequest;
 /// The number of stacks that are kept for later runs.
 const STACKS_KEPT: usize = 4;
 
-type Run = Coroutine<Finished>;
+type Run = GuardedCoroutine<Finished>;
 
 /// Unused stacks.
 #[derive(Default)]
@@ -92,7 +93,7 @@ pub struct Paused {
 // - It also pauses before a heavy step and when SQLite allocates, which adds the frames of SQL
 //   functions and virtual tables. Ours and SQLite's use no thread-locals. It does not pause within
 //   an application's function (`Watch::call_out`).
-// - A session with extensions never runs in a coroutine. It moves only before and after its run,
+// - A session with extensions never pauses in a coroutine. It moves only before and after its run,
 //   when no call of SQLite is in progress.
 // - The VFS's file handles belong to a connection, not to a thread.
 //
@@ -110,19 +111,19 @@ impl Paused {
         let Some(Body::Coroutine(mut body)) = self.body.take() else {
             unreachable!("a paused run has its coroutine")
         };
-        match while_running(&self.stopper.watch, || body.resume(())) {
-            CoroutineResult::Yield(()) => {
+        match while_running(&self.stopper.watch, || body.resume()) {
+            None => {
                 self.body = Some(Body::Coroutine(body));
                 match self.stopper.watch.needs_event_loop() {
                     true => Resumed::NeedsEventLoop(self),
                     false => Resumed::Paused(self),
                 }
             }
-            CoroutineResult::Return(finished) => Resumed::Returned(Returned {
+            Some(finished) => Resumed::Returned(Returned {
                 request: self.request,
                 run: self.run,
                 finished,
-                stack: Some(body.into_stack()),
+                stack: body.into_stack(),
             }),
         }
     }
@@ -181,7 +182,7 @@ impl Drop for Paused {
     fn drop(&mut self) {
         if let Some(Body::Coroutine(mut body)) = self.body.take() {
             self.stopper.watch.stop(StopReason::Interrupted);
-            while let CoroutineResult::Yield(()) = body.resume(()) {}
+            while body.resume().is_none() {}
         }
     }
 }
@@ -232,7 +233,7 @@ pub(super) fn begin(
             return Begun::Finished(run_to_end(session, work));
         }
     };
-    let mut body = Run::with_stack(stack, move |pauser: &Pauser, ()| {
+    let mut body = Run::new(stack, move |pauser| {
         let stopper = Arc::clone(session.stopper());
         stopper
             .watch
@@ -244,15 +245,15 @@ pub(super) fn begin(
     });
     let watch = Arc::clone(&stopper.watch);
     let resumed = match may_leave {
-        true => with_disk_wait(watch, || while_running(&stopper.watch, || body.resume(()))),
-        false => body.resume(()),
+        true => with_disk_wait(watch, || while_running(&stopper.watch, || body.resume())),
+        false => body.resume(),
     };
     match resumed {
-        CoroutineResult::Return(finished) => {
+        Some(finished) => {
             stacks.put_back(body.into_stack());
             Begun::Finished(finished)
         }
-        CoroutineResult::Yield(()) => Begun::Paused(Paused {
+        None => Begun::Paused(Paused {
             body: Some(Body::Coroutine(body)),
             stopper,
             databases,
@@ -296,7 +297,7 @@ fn may_leave(work: &Work) -> bool {
 
 /// Runs a request. It pauses only if the session's watch has a pauser.
 pub(super) fn run_to_end(mut session: Box<SqlSession>, work: Work) -> Finished {
-    let outcome = session.run(work);
+    let outcome = guarded(|| session.run(work));
     session.stopper().watch.end_turn();
     let connection_state = session.connection_state();
     Finished {

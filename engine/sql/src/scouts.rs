@@ -16,6 +16,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
+use super::depth::{self, GuardedDrop};
 use super::functions::Defined;
 use super::watch::offload::value_bytes;
 use super::watch::{RunLimits, Watch};
@@ -41,6 +42,16 @@ pub struct WaitingWrite {
 }
 
 impl WaitingWrite {
+    #[cfg(test)]
+    pub(super) fn of(database: DatabaseId, sql: &str) -> Self {
+        Self {
+            database,
+            sql: sql.into(),
+            positional: Vec::new(),
+            named: Vec::new(),
+        }
+    }
+
     fn execute(&self, connection: &Connection) -> rusqlite::Result<usize> {
         let mut statement = connection.prepare_cached(&self.sql)?;
         let mut positional = self.positional.iter();
@@ -56,7 +67,7 @@ impl WaitingWrite {
 
 /// A database's scout, and the clock that stops it.
 pub(super) struct TimedScout {
-    scout: Scout,
+    scout: GuardedDrop<Scout>,
     watch: Arc<Watch>,
 }
 
@@ -64,6 +75,7 @@ impl TimedScout {
     pub(super) fn connect(database: &Database) -> Option<Self> {
         let (mut scout, watch) = (database.connect_scout().ok()?, Watch::new());
         restrict(scout.connection(), &watch).ok()?;
+        let scout = scout.into();
         Some(Self { scout, watch })
     }
 
@@ -153,7 +165,7 @@ fn restrict(connection: &mut Connection, watch: &Arc<Watch>) -> rusqlite::Result
                 | AuthAction::Select
                 | AuthAction::Recursive
         );
-        match is_allowed && !watch.must_stop() {
+        match is_allowed && !depth::is_exceeded() && !watch.must_stop() {
             true => Authorization::Allow,
             false => Authorization::Deny,
         }
@@ -203,6 +215,6 @@ impl Sql {
     /// place of that page. It takes at most a run's time on the event loop.
     pub fn scout(&mut self, write: &WaitingWrite) -> Option<ColdRange> {
         let pool = self.pools.get(&write.database)?.upgrade()?;
-        pool.with_scout(|scout| scout.run(write, &self.limits))
+        depth::guarded(|| pool.with_scout(|scout| scout.run(write, &self.limits)))
     }
 }

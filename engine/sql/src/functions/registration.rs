@@ -8,6 +8,7 @@ use rusqlite::functions::{self, Context, FunctionFlags};
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, ffi};
 
+use super::super::depth::on_thread_stack;
 use super::super::watch::Watch;
 use super::super::watch::allocations::before_processing;
 use super::application::{
@@ -78,6 +79,7 @@ impl Caller {
         arguments: &[ValueRef<'_>],
         body: impl FnOnce() -> FunctionResult<T>,
     ) -> rusqlite::Result<T> {
+        let body = || self.on_its_stack(body);
         let result = match (&self.watch, &self.origin) {
             (None, _) => body(),
             (Some(watch), Origin::BuiltIn { is_slow, .. }) if !is_slow(arguments) => {
@@ -96,6 +98,13 @@ impl Caller {
             Ok(code) => rusqlite::Error::SqliteFailure(*code, None),
             Err(error) => rusqlite::Error::UserFunctionError(error),
         })
+    }
+
+    fn on_its_stack<T>(&self, body: impl FnOnce() -> T) -> T {
+        match self.origin {
+            Origin::Application => on_thread_stack(body),
+            Origin::BuiltIn { .. } => body(),
+        }
     }
 
     /// Waits for a thread and for memory. Returns false if the run must stop instead.
@@ -118,6 +127,7 @@ impl Caller {
     /// A comparison cannot return an error, so the watch reports it when the step returns.
     fn compare(&self, body: impl FnOnce() -> FunctionResult<Ordering>) -> Ordering {
         let body = || catch_unwind(AssertUnwindSafe(body)).unwrap_or(Err("it panicked".into()));
+        let body = || self.on_its_stack(body);
         let Some(watch) = &self.watch else {
             return body().unwrap_or(Ordering::Equal);
         };

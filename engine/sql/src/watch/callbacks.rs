@@ -27,29 +27,17 @@ impl Watch {
         !self.is_trial() && self.may_leave.load(Ordering::Relaxed)
     }
 
-    /// Calls code that may depend on its thread, as an interpreter does. It runs on the thread's
-    /// own stack, and the run cannot pause meanwhile.
+    /// Calls code that may depend on its thread, so that the run cannot pause meanwhile.
     pub(in super::super) fn call_out<T>(&self, body: impl FnOnce() -> T) -> T {
-        struct SameThread<F>(F);
-        // SAFETY: `on_parent_stack` runs the closure on the calling thread, before it returns.
-        unsafe impl<F> Send for SameThread<F> {}
         struct Restore<'a>(&'a Watch, *mut Pauser);
         impl Drop for Restore<'_> {
             fn drop(&mut self) {
                 self.0.set_pauser(self.1);
             }
         }
-        let restore = Restore(
-            self,
-            self.pauser.swap(std::ptr::null_mut(), Ordering::Relaxed),
-        );
-        // SAFETY: the pointer is that of the coroutine in which this runs, as in `Watch::pause`.
-        let Some(pauser) = (unsafe { restore.1.as_ref() }) else {
-            return body();
-        };
-        let body = SameThread(body);
-        // The braces make the closure capture the wrapper, and not only its field.
-        pauser.on_parent_stack(move || ({ body }.0)())
+        let pauser = self.pauser.swap(std::ptr::null_mut(), Ordering::Relaxed);
+        let _restore = Restore(self, pauser);
+        body()
     }
 
     /// Records that a collation has failed. Nothing may commit until the error has been taken.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringlite_replica::request::StopReason;
 
 use super::Watch;
+use crate::depth::on_thread_stack;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,7 +29,8 @@ pub fn with_cancellation<T>(is_cancelled: Option<fn() -> bool>, body: impl FnOnc
 
 /// Whether the innermost [`with_cancellation`] of this thread wants its statements to stop.
 pub fn is_cancelled() -> bool {
-    (IS_CANCELLED.get()).is_some_and(|is_cancelled| with_cancellation(None, is_cancelled))
+    let poll = |is_cancelled| on_thread_stack(|| with_cancellation(None, is_cancelled));
+    IS_CANCELLED.get().is_some_and(poll)
 }
 
 impl Watch {

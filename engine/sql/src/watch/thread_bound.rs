@@ -2,9 +2,9 @@
 //!
 //! An extension may hold a lock or use thread-local state while it calls SQLite, and any hook may
 //! have its frames on the stack: those of a function, a virtual table, a collation, a tokenizer or
-//! a hook of its own. SQLite does not report whether that is so. Such a run therefore has no
-//! coroutine. It moves to a worker before its first call of SQLite, and keeps that thread to its
-//! end. No other run shares the thread, which could deadlock on the extension's lock.
+//! a hook of its own. SQLite does not report whether that is so. Such a run therefore cannot
+//! pause. It moves to a worker before its first call of SQLite, and keeps that thread to its end.
+//! No other run shares the thread, which could deadlock on the extension's lock.
 //!
 //! Some steps of a session with attached databases must exclude the event loop's other work: see
 //! [`Watch::enter_event_loop`]. A coroutine moves to the event loop for them. A thread-bound run

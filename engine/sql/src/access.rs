@@ -175,8 +175,8 @@ impl Needs {
             let others = schemas.iter().filter(|schema| **schema != c"temp");
             let mut all = temporary.chain(others);
             let has_it = |schema: &&CString| {
-                let found = connection.table_exists(Some(schema.as_c_str()), table.as_c_str());
-                found.unwrap_or(false)
+                let find = || connection.table_exists(Some(schema.as_c_str()), table.as_c_str());
+                crate::depth::guarded(find).unwrap_or(false)
             };
             if let Some(schema) = all.find(has_it) {
                 self.add(schema.to_str().ok(), Permissions::READ);

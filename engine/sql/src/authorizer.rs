@@ -22,6 +22,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperati
 use rusqlite::{Connection, ffi};
 
 use super::access::{Allowed, Needs};
+use super::depth;
 use super::pragmas;
 use super::settings::{Setting, Settings};
 use super::statement::{CapturePragma, Control, Special};
@@ -434,7 +435,8 @@ pub(super) fn observe<T>(
         state.call = call;
         state.observed = Observed::default();
     }
-    let result = sqlite();
+    drop(depth::take_error());
+    let result = depth::guarded(sqlite);
     let Some(state) = state else {
         return (result, Observed::default());
     };
@@ -603,6 +605,9 @@ pub(super) fn install(
         return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
     }
     connection.authorizer(Some(move |context: AuthContext<'_>| {
+        if depth::is_exceeded() {
+            return Authorization::Deny;
+        }
         let mut locked = lock(&state);
         locked.observed.actions += 1;
         let checks = locked.observed.actions.is_multiple_of(CHECK_ACTIONS);

@@ -25,6 +25,7 @@ use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};
 use super::authorizer::{self, Call, Denial, Observed};
+use super::depth::{self, GuardedDrop, guarded};
 use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
@@ -76,7 +77,7 @@ type Failure = (Error, Option<Denial>);
 /// A compiled statement.
 pub(super) struct Statement {
     raw: *mut ffi::sqlite3_stmt,
-    connection: Rc<Connection>,
+    connection: GuardedDrop<Rc<Connection>>,
     parameters: u32,
     /// The positions of the parameters that are bound to a TEXT or BLOB.
     bound_buffers: Vec<c_int>,
@@ -130,7 +131,8 @@ impl Statement {
         connection: &Rc<Connection>,
         sql: &str,
     ) -> Result<(Option<Self>, usize), Error> {
-        let (raw, consumed, mut observed) = compile(call, connection, sql)?;
+        let checked = || depth::check_text(sql).and_then(|()| compile(call, connection, sql));
+        let (raw, consumed, mut observed) = guarded(checked)?;
         if raw.is_null() {
             return Ok((None, consumed));
         }
@@ -149,7 +151,7 @@ impl Statement {
         let mut statement = Self {
             raw,
             meter: calls::meter(call, &sql[..consumed], &observed),
-            connection: Rc::clone(connection),
+            connection: Rc::clone(connection).into(),
             parameters: u32::try_from(parameters).unwrap_or(0),
             bound_buffers: Vec::new(),
             is_readonly: readonly && !observed.optimizes,
@@ -458,7 +460,7 @@ impl Statement {
             // run nothing. It may be valid for the current schema.
             renew_schema(&self.connection);
             // SAFETY: the statement is live. It keeps its bindings.
-            unsafe { ffi::sqlite3_reset(self.raw) };
+            guarded(|| unsafe { ffi::sqlite3_reset(self.raw) });
             stepped = self.step_checked(call);
         }
         match stepped {
@@ -477,11 +479,11 @@ impl Statement {
     /// Runs and resets an internal statement that returns no rows, without [`authorizer::observe`].
     pub(super) fn run_unobserved(&mut self) -> Result<(), Error> {
         // SAFETY: the statement is live.
-        let code = unsafe {
+        let code = guarded(|| unsafe {
             offload::step(&self.connection, self.raw, false);
             // This returns the error of the step.
             ffi::sqlite3_reset(self.raw)
-        };
+        });
         self.check(code)
     }
 
@@ -537,7 +539,7 @@ impl Statement {
     /// The error of the last step, or that of the commit.
     pub(super) fn reset(&mut self) -> Result<(), Error> {
         // SAFETY: the statement is live.
-        let code = unsafe { ffi::sqlite3_reset(self.raw) };
+        let code = guarded(|| unsafe { ffi::sqlite3_reset(self.raw) });
         let result = self.check(code);
         self.free_bound_buffers();
         result
@@ -572,7 +574,7 @@ impl Drop for Statement {
         self.end_call();
         // SAFETY: the statement is live, and this is its last use. Its connection is open, because
         // the statement holds a reference to it.
-        unsafe { ffi::sqlite3_finalize(self.raw) };
+        guarded(|| unsafe { ffi::sqlite3_finalize(self.raw) });
     }
 }
 

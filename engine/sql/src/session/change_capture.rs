@@ -49,9 +49,11 @@ impl ChangeCapture {
         // A query would take a snapshot, and end a `PRAGMA defer_foreign_keys`.
         renew_schema(connection.sqlite());
         for at in connection.databases().iter() {
-            let exists = connection
-                .sqlite()
-                .table_exists(Some(&*at.schema.to_string_lossy()), TABLE);
+            let exists = crate::depth::guarded(|| {
+                connection
+                    .sqlite()
+                    .table_exists(Some(&*at.schema.to_string_lossy()), TABLE)
+            });
             if exists.map_err(|error| error_of(&error, None))? {
                 at.database.mark();
             }

@@ -13,6 +13,7 @@ use rusqlite::{Connection, ffi};
 
 use super::connection::SessionConnection;
 use crate::authorizer::{self, Denial, Exposure};
+use crate::depth;
 use crate::subject::TableName;
 
 /// The outcome of application code.
@@ -34,7 +35,7 @@ pub(super) fn run<T>(
     let ((result, has_rolled_back), denial) = authorizer::expose(sqlite, exposure, || {
         watch_rollbacks(sqlite, || catch_unwind(AssertUnwindSafe(|| work(sqlite))))
     });
-    reset_leaked_statements(connection);
+    depth::guarded(|| reset_leaked_statements(connection));
     connection.joint().forbid_commits(false);
     Exposed {
         result: result.map(|result| result.map_err(|error| error_of(&error, denial))),
@@ -112,6 +113,11 @@ pub(super) fn error_of(error: &rusqlite::Error, denial: Option<Denial>) -> Error
         | rusqlite::Error::SqlInputError { error: failure, .. } => failure,
         _ => return Error::misuse(ffi::SQLITE_MISUSE, error.to_string()),
     };
+    if matches!(failure.extended_code, ffi::SQLITE_NOMEM | ffi::SQLITE_AUTH)
+        && let Some(too_deep) = depth::take_error()
+    {
+        return too_deep;
+    }
     match (failure.extended_code, denial) {
         (code @ ffi::SQLITE_AUTH, Some(Denial::Because(message))) => {
             Error::Sqlite { code, message }

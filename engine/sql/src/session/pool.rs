@@ -22,6 +22,7 @@ use super::statement_cache::Statements;
 use super::value::Session;
 use super::{SqlSession, configuration};
 use crate::authorizer::{self, Policy};
+use crate::depth::guarded;
 use crate::schemas::SessionDatabase;
 use crate::scouts::TimedScout;
 use crate::settings::{Environment, Settings};
@@ -110,8 +111,9 @@ impl Pool {
             }
         }
         let policy = self.policy.clone();
-        let connection =
-            SessionConnection::open(&self.database, policy, self.check_steps, &self.environment)?;
+        let connection = guarded(|| {
+            SessionConnection::open(&self.database, policy, self.check_steps, &self.environment)
+        })?;
         configuration::apply(&connection, &variant.0)?;
         if let Some(size) = variant.1 {
             configuration::set_cache_size(&connection, size)?;

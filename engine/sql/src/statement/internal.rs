@@ -8,15 +8,16 @@ use rusqlite::types::ValueRef;
 
 use super::{Statement, Step};
 use crate::authorizer::Call;
+use crate::depth::GuardedDrop;
 use ringlite_changes::tables::Queries;
 
 /// Runs statements that need no permissions, and that bypass the session's bookkeeping.
 #[derive(Clone)]
-pub(crate) struct InternalStatements(Rc<Connection>);
+pub(crate) struct InternalStatements(GuardedDrop<Rc<Connection>>);
 
 impl InternalStatements {
     pub(crate) fn new(connection: Rc<Connection>) -> Self {
-        Self(connection)
+        Self(connection.into())
     }
 
     pub(crate) fn connection(&self) -> &Rc<Connection> {

@@ -133,7 +133,7 @@ pub(super) fn schema_rowid(
 
 pub(super) fn is_table(connection: &SessionConnection, table: &TableName) -> bool {
     let (schema, name) = (table.schema.as_str(), table.name.as_str());
-    let exists = connection.sqlite().table_exists(Some(schema), name);
+    let exists = crate::depth::guarded(|| connection.sqlite().table_exists(Some(schema), name));
     exists.unwrap_or(false)
 }
 

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use ringlite_sql::depth;
 use ringlite_syntax::dump_load::{VirtualTable, foreign_key_advice, resets_counters};
 use ringlite_syntax::script_file::Piece;
 use ringlite_syntax::tokens::tokens;
@@ -34,6 +35,10 @@ pub(super) fn is_dump(path: &Path) -> bool {
 
 /// The database that a dump makes, in the directory for temporary files.
 pub(super) fn load(path: &Path) -> io::Result<TempPath> {
+    depth::guarded(|| load_guarded(path))
+}
+
+fn load_guarded(path: &Path) -> io::Result<TempPath> {
     let file = File::open(path)?;
     let bytes = Some(file.metadata()?.len()).filter(|bytes| *bytes > 0);
     let mut script = script_file::open(file)?;
@@ -123,6 +128,7 @@ fn advice(message: &str) -> &'static str {
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
     ringlite_sql::functions::add(&connection)?;
+    depth::add_authorizer(&connection);
     connection.pragma_update(None, "synchronous", "OFF")?;
     Ok(connection)
 }
@@ -133,6 +139,7 @@ fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
     let attached_max = i32::from(str::from_utf8(&sql).is_ok_and(is_vacuum_in_place));
     let limited = connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, attached_max);
     limited.map_err(|error| error.to_string())?;
+    depth::check_text(&String::from_utf8_lossy(&sql)).map_err(|error| error.to_string())?;
     let sql = CString::new(sql).map_err(|_| "a statement contains a NUL".to_owned())?;
     let nothing = std::ptr::null_mut();
     // SAFETY: the handle lives as long as the connection, which only this thread uses. The text
@@ -141,6 +148,7 @@ fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
         let handle = connection.handle();
         match ffi::sqlite3_exec(handle, sql.as_ptr(), None, nothing, nothing.cast()) {
             ffi::SQLITE_OK => Ok(()),
+            _ if let Some(too_deep) = depth::take_error() => Err(too_deep.to_string()),
             _ => Err(CStr::from_ptr(ffi::sqlite3_errmsg(handle))
                 .to_string_lossy()
                 .into_owned()),

@@ -15,6 +15,7 @@ use super::ClientError;
 use ringlite_changes::configuration::Configuration;
 use ringlite_changes::restore;
 use ringlite_runtime::whole_file::{is_database_of_running_node, reject_journal_or_wal};
+use ringlite_sql::depth::{self, GuardedDrop, guarded};
 
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 
@@ -26,7 +27,7 @@ pub struct SourceFile {
     /// Holds a read transaction, which blocks writers in rollback-journal mode. It is dropped
     /// before `file`, because closing any other handle of the file releases the process's locks on
     /// it.
-    reader: Connection,
+    reader: GuardedDrop<Connection>,
     file: File,
     bytes: u64,
     modified: Option<SystemTime>,
@@ -58,11 +59,11 @@ impl SourceFile {
         start.map_err(cannot("read"))?;
         file_header::check_header(&header, metadata.len()).map_err(|reason| rejected(&reason))?;
         reject_journal_or_wal(path).map_err(|reason| rejected(&reason))?;
-        let reader = open_reader(path, file_header::is_in_wal_mode(&header), check)
+        let reader = guarded(|| open_reader(path, file_header::is_in_wal_mode(&header), check))
             .map_err(|error| rejected(&format!("SQLite says: {error}")))?;
         Ok(Self {
             path: path.to_owned(),
-            reader,
+            reader: reader.into(),
             file,
             bytes: metadata.len(),
             modified: modified(&metadata),
@@ -81,7 +82,7 @@ impl SourceFile {
         &mut self,
         settings: impl FnOnce() -> Result<Option<Configuration>, E>,
     ) -> Result<Option<(Self, TempPath)>, Box<dyn Error>> {
-        if restore::has_stream(&self.reader)? {
+        if guarded(|| restore::has_stream(&self.reader))? {
             return Ok(None);
         }
         let Some(settings) = settings()? else {
@@ -94,7 +95,7 @@ impl SourceFile {
         }
         self.check_is_unchanged()?;
         let path = copy.into_temp_path();
-        restore::add_stream(&path, &settings)?;
+        guarded(|| restore::add_stream(&path, &settings))?;
         Ok(Some((Self::open(&path, false)?, path)))
     }
 
@@ -164,9 +165,12 @@ fn open_reader(path: &Path, is_in_wal_mode: bool, check: bool) -> rusqlite::Resu
         // Tables may use the nodes' built-in functions. CHECK constraints are ignored, because a
         // row may have satisfied one when it was written and no longer does.
         ringlite_sql::functions::add(&connection)?;
+        depth::add_authorizer(&connection);
         connection.pragma_update(None, "ignore_check_constraints", true)?;
         let verdict = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0));
         let verdict: String = match verdict {
+            // A table that is too deep to compile does not make the file corrupt.
+            Err(_) if depth::take_error().is_some() => return Ok(connection),
             Err(error) if needs_application(&error) => return Ok(connection),
             verdict => verdict?,
         };

@@ -13,6 +13,7 @@ use futures_lite::future::block_on;
 use hyper::body::Bytes;
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{BusyReason, Error, rows::RowBatch, rows::Value};
+use ringlite_sql::depth::guarded;
 use ringlite_sql::memory::{Reservation, reading_committed};
 use ringlite_syntax::dump::{self, Snapshot};
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -122,8 +123,8 @@ struct Job<'a> {
 
 impl Job<'_> {
     fn run<W: Write>(&self, pages: Pages, mut out: W, finish: impl Fn(&mut W) -> io::Result<()>) {
-        let written =
-            reading_committed(|| self.write(pages, &mut out)).and_then(|()| Ok(finish(&mut out)?));
+        let write = || guarded(|| self.write(pages, &mut out));
+        let written = reading_committed(write).and_then(|()| Ok(finish(&mut out)?));
         // An error goes out before `out` is dropped, which would append a valid gzip trailer.
         drop(
             self.client

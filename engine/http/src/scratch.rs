@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{Error, Result};
+use ringlite_sql::depth;
 use ringlite_vfs::Disk;
 use rusqlite::{Connection, OpenFlags, ffi};
 use tempfile::NamedTempFile;
@@ -98,7 +99,8 @@ impl ScratchFile {
     }
 
     /// Opens it read-only as a database, with the functions and extensions of the node. Its header
-    /// must be in rollback-journal mode, or SQLite creates files next to it.
+    /// must be in rollback-journal mode, or SQLite creates files next to it. The connection must
+    /// stay within [`depth::guarded`].
     pub(super) fn connect(&self, node: &NodeHandle) -> Result<Connection> {
         let open = || {
             let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -107,6 +109,7 @@ impl ScratchFile {
             connection.pragma_update(None, "temp_store", "MEMORY")?;
             connection.pragma_update(None, "synchronous", "OFF")?;
             ringlite_sql::functions::add(&connection)?;
+            depth::add_authorizer(&connection);
             Ok(connection)
         };
         let connection = open().map_err(|error| sqlite_error(&error))?;
@@ -173,6 +176,9 @@ pub(super) fn file_error(error: &io::Error) -> Error {
 }
 
 pub(super) fn sqlite_error(error: &rusqlite::Error) -> Error {
+    if let Some(too_deep) = depth::take_error() {
+        return too_deep;
+    }
     let code = error
         .sqlite_error()
         .map_or(ffi::SQLITE_ERROR, |error| error.extended_code);

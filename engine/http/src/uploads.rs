@@ -18,6 +18,7 @@ use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{WatchedDatabase, WriteId, on_worker};
+use ringlite_sql::depth::guarded;
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 
@@ -174,7 +175,7 @@ async fn keep_capture(http: &Http, database: &str, mut file: ScratchFile) -> Res
         // A restore also has to replace a database that cannot be read.
         if let Ok(Some(configuration)) = replaced.configuration() {
             check_file(&file, &node)?;
-            file.edit(|path| add_stream(path, &configuration))?;
+            file.edit(|path| guarded(|| add_stream(path, &configuration)))?;
         }
         Ok(file)
     })
@@ -236,7 +237,8 @@ fn check_file(file: &ScratchFile, node: &NodeHandle) -> Result<()> {
     let header = file.read(0, HEADER_BYTES)?;
     file_header::check_header(&header, file.bytes()).map_err(rejected)?;
     file_header::check_whole(&header, file.bytes()).map_err(rejected)?;
-    let verdict = file.connect(node).and_then(|connection| {
+    let verdict = guarded(|| {
+        let connection = file.connect(node)?;
         let verdict = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0));
         verdict.map_err(|error| scratch::sqlite_error(&error))
     });

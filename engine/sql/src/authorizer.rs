@@ -88,8 +88,6 @@ pub(super) struct Observed {
     pub(super) control: Option<Control>,
     /// It uses a function of which a single call can be slow.
     pub(super) is_costly: bool,
-    /// It creates a view.
-    pub(super) creates_view: bool,
     /// It adds to what only its connection has: a temporary object or row, or an attachment.
     pub(super) grows_connection: bool,
     /// It switches `auto_vacuum` on for this schema.
@@ -268,9 +266,6 @@ impl Observed {
                 });
             }
             AuthAction::Savepoint { .. } => self.control = Some(Control::Savepoint),
-            AuthAction::CreateView { .. } | AuthAction::CreateTempView { .. } => {
-                self.creates_view = true;
-            }
             // The table-valued form of the PRAGMA, which is compiled only when it is read.
             AuthAction::Read { table_name, .. } => {
                 self.optimizes |= table_name.eq_ignore_ascii_case("pragma_optimize");

@@ -92,7 +92,6 @@ pub(super) struct Statement {
     optimizes: bool,
     is_costly: bool,
     analyzed: Vec<Box<str>>,
-    creates_view: bool,
     grows_connection: bool,
     switches_auto_vacuum_on: Option<Box<str>>,
     verb: Verb,
@@ -167,7 +166,6 @@ impl Statement {
             optimizes: observed.optimizes,
             is_costly: observed.is_costly,
             analyzed: observed.analyzed,
-            creates_view: observed.creates_view,
             grows_connection: observed.grows_connection,
             switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
             verb: observed.verb,
@@ -321,11 +319,6 @@ impl Statement {
     /// Whether it uses a function of which a single call can be slow.
     pub(super) fn is_costly(&self) -> bool {
         self.is_costly
-    }
-
-    /// Whether it creates a view.
-    pub(super) fn creates_view(&self) -> bool {
-        self.creates_view
     }
 
     /// The schema for which it switches `auto_vacuum` on, if it is that PRAGMA.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ringlite_replica::request::{Account, SessionCounts};
 use ringlite_replica::{Error, rows::Value};
-use ringlite_syntax::literal::quoted;
 use rusqlite::ffi;
 
 use super::change_capture::ChangeCapture;
@@ -21,9 +20,6 @@ use crate::statement::{Control, Special, Statement, Step};
 use crate::subject::Subject;
 use crate::watch::RunLimits;
 
-/// SQLite expands nested views recursively, and limits the depth only for views that it resolves
-/// for the first time. A few thousand would overflow the stack.
-const VIEWS_MAX: i64 = 1_000;
 /// How often a statement may start again, as in SQLite after schema changes.
 const START_ATTEMPTS_MAX: usize = 50;
 
@@ -54,9 +50,6 @@ impl SqlSession {
         }
         if statement.optimizes() && self.connection.has_attached() {
             return Err(Stop::Failed(optimizes_while_attached()));
-        }
-        if statement.creates_view() && count_views(&self.connection)? >= VIEWS_MAX {
-            return Err(Stop::Failed(too_many_views()));
         }
         // The memory beyond the limit is for statements that return it.
         if statement.grows_connection() && is_heap_exceeded() {
@@ -355,20 +348,6 @@ fn step_past_drop_count(
     }
 }
 
-/// The number of views in all of a connection's schemas.
-fn count_views(connection: &SessionConnection) -> Result<i64, Error> {
-    let databases = connection.databases();
-    let schemas = databases
-        .iter()
-        .map(|database| quoted(&database.schema.to_string_lossy()));
-    let mut views = 0;
-    for schema in schemas.chain([quoted("temp")]) {
-        let count = format!("SELECT count(*) FROM {schema}.sqlite_schema WHERE type = 'view'");
-        views += connection.internal().number(&count)?;
-    }
-    Ok(views)
-}
-
 fn stop_of(statement: &Statement, error: Error) -> Stop {
     match error {
         // Another session on this node holds the write lock, so the run has to wait for it.
@@ -384,13 +363,6 @@ fn stop_of(statement: &Statement, error: Error) -> Stop {
 fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
     let code = stepped.as_ref().err().map(Error::code);
     code == Some(ffi::SQLITE_BUSY_SNAPSHOT)
-}
-
-fn too_many_views() -> Error {
-    Error::misuse(
-        ffi::SQLITE_ERROR,
-        format!("there are already {VIEWS_MAX} views, which is the limit"),
-    )
 }
 
 /// Such a statement commits while it runs. With several databases, each commit blocks the event

@@ -125,9 +125,8 @@ fn a_name_resolves_to_the_first_database_that_has_it() {
     assert_eq!(count(&mut sql, "u"), Value::Integer(0));
 }
 
-/// SQLite expands views recursively, and would overflow the stack.
 #[test]
-fn the_number_of_views_is_limited() {
+fn the_number_of_views_is_not_limited() {
     let (_directory, mut sql) = connected();
     execute(&mut sql, "CREATE VIEW v0 AS SELECT 1 AS a");
     let view = |number: i32| {
@@ -136,14 +135,12 @@ fn the_number_of_views_is_limited() {
             number - 1
         )
     };
-    for number in 1..1000 {
+    for number in 1..1200 {
         let done = execute(&mut sql, &view(number));
         assert!(matches!(done, Outcome::Reply(_)), "{number}: {done:?}");
     }
-    let rejected = execute(&mut sql, &view(1000));
-    assert!(matches!(rejected, Outcome::Failed(_)), "{rejected:?}");
     // In steps, because SQLite limits the depth of views whose columns it does not know yet.
-    for number in [500, 999] {
+    for number in [500, 1199] {
         assert_eq!(count(&mut sql, &format!("v{number}")), Value::Integer(1));
     }
 }

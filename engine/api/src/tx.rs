@@ -68,6 +68,9 @@ impl<'a> Tx<'a> {
     /// keys, or drop a table whose children would lose rows. The statement timeout applies to the
     /// whole call, and the idle transaction timeout does not.
     ///
+    /// `work` runs on the calling thread, but on a stack of Ringlite's, where SQLite's depth is
+    /// limited.
+    ///
     /// The connection is closed after the transaction, with any functions and temporary tables that
     /// `work` has added. So each such transaction pays for opening a new one.
     ///

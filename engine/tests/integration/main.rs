@@ -6,6 +6,7 @@ mod callers_thread;
 mod changes;
 mod closures;
 mod databases;
+mod deep_statements;
 mod dropped_futures;
 mod embedded;
 mod embedded_cluster;

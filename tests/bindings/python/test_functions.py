@@ -1,6 +1,8 @@
 """Functions, aggregates and collations of the application."""
 
 import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -67,3 +69,24 @@ def test_connections_to_a_directory_share_its_functions(tmp_path: Path) -> None:
     db.close()
     with pytest.raises(ringlite.ProgrammingError, match="wrap it"):
         ringlite.Node(tmp_path, functions=[str.title])  # type: ignore[list-item]
+
+
+def test_a_deep_statement_calls_a_function_on_a_thread_with_a_small_stack(connect: Connect) -> None:
+    def chain(links: int) -> str:
+        tables = (f", c{at + 1} AS (SELECT a{' + 1' * 900} AS a FROM c{at})" for at in range(links))
+        return f"WITH c0 AS (SELECT last(a) AS a FROM t){''.join(tables)} SELECT a FROM c{links}"
+
+    def work() -> None:
+        db = connect(autocommit=False)
+        db.executescript("CREATE TABLE t (a); INSERT INTO t VALUES (0)")
+        assert db.execute(chain(6)).fetchall() == [(5400,)]
+        with pytest.raises(ringlite.DataError, match="nested too deeply"):
+            db.execute(chain(150))
+        db.close()
+
+    usual = threading.stack_size(256 << 10)
+    try:
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(work).result()
+    finally:
+        threading.stack_size(usual)

@@ -133,3 +133,22 @@ fn a_compilation_is_repeated_while_a_virtual_table_finds_the_schema_changed() {
     let prepared = run_as(&mut sql, SESSION, prepare);
     assert!(matches!(prepared, Outcome::Reply(_)), "{prepared:?}");
 }
+
+#[test]
+fn sql_that_runs_itself_fails_at_the_depth_limit() {
+    let (_directory, mut sql) = with_extension();
+    let endless = "SELECT run_sql(a) FROM t";
+    write_as(
+        &mut sql,
+        SESSION,
+        &format!("INSERT INTO t VALUES ('{endless}')"),
+    );
+    let returned = run_to_end(start(&mut sql, endless));
+    let outcome = sql.take_back(returned).unwrap().outcome;
+    let is_too_deep = |error: &Error| error.to_string().contains("nested too deeply");
+    assert!(
+        matches!(&outcome, Outcome::Failed(error) if is_too_deep(error)),
+        "{outcome:?}"
+    );
+    assert_eq!(count(&mut sql, "t"), Value::Integer(1));
+}

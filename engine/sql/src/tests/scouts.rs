@@ -163,6 +163,20 @@ fn a_scout_calls_no_function_of_the_application_and_ends_in_time() {
 }
 
 #[test]
+fn a_scout_compiles_a_statement_that_is_deeper_than_the_stack_of_its_thread() {
+    let (_directory, mut sql) = connected();
+    sql.set_limits(RunLimits {
+        event_loop_time: Duration::from_secs(60),
+        ..RunLimits::default()
+    });
+    let column = |at| format!(", c{} AS (c{at}{})", at + 1, " + 1".repeat(30));
+    let columns: String = (0..300).map(column).collect();
+    execute(&mut sql, &format!("CREATE TABLE g (c0{columns})"));
+    let write = WaitingWrite::of(id(1), "DELETE FROM g WHERE c300");
+    sql.scout(&write);
+}
+
+#[test]
 fn a_scout_keeps_nothing_that_an_automatic_extension_has_added() {
     let mut connection = rusqlite::Connection::open_in_memory().unwrap();
     let flags = rusqlite::functions::FunctionFlags::SQLITE_UTF8;

@@ -22,8 +22,9 @@ pub struct BatchProgress {
     pub answer_bytes: usize,
     /// Where the batch last began a transaction.
     pub transaction_start: Option<Box<BatchPosition>>,
-    /// The texts since which the session has had a temporary object, and an unused setting.
-    pub leftovers: [Option<usize>; 2],
+    /// The state that would end with the request: the text that has created each part, and the
+    /// error that it then gets.
+    pub leftovers: Vec<(usize, Error)>,
 }
 
 /// A [`BatchProgress`] to which a batch can return.

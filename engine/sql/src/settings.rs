@@ -220,6 +220,11 @@ impl Settings {
         self.0[FOREIGN_KEYS].map(|value| value != 0)
     }
 
+    /// Whether `PRAGMA query_only` is on.
+    pub(super) fn is_query_only(&self) -> bool {
+        (self.iter()).any(|it| it.name() == "query_only" && it.value != 0)
+    }
+
     /// The same with this choice about foreign keys.
     #[must_use]
     pub fn with_foreign_keys(mut self, choice: Option<bool>) -> Self {

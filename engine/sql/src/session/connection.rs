@@ -28,15 +28,16 @@ pub(super) enum Control {
     Begin,
     Commit,
     RollBack,
-    FindTemporaryObject,
+    ListTemporaryObjects,
 }
 
-/// The text of each [`Control`]. The tables of a rebuild end with its transaction.
+/// The text of each [`Control`]. SQLite's own tables and those of a rebuild are not a client's.
 const CONTROLS: [&str; 4] = [
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
-    "SELECT 1 FROM temp.sqlite_schema WHERE tbl_name NOT GLOB 'ringlite_dropped_*'",
+    "SELECT name FROM temp.sqlite_schema \
+        WHERE name NOT GLOB 'sqlite_*' AND tbl_name NOT GLOB 'ringlite_dropped_*'",
 ];
 
 /// A connection with its hooks, and the state of its transaction.

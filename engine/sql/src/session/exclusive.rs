@@ -149,6 +149,9 @@ impl SqlSession {
 
     /// Begins or ends a read transaction, without the session's bookkeeping.
     pub(crate) fn hold_snapshot(&mut self, begins: bool) -> Result<(), Error> {
+        if begins {
+            (self.session.configuration).apply_foreign_keys(&self.connection)?;
+        }
         self.connection.hold_snapshot(begins)
     }
 

@@ -106,7 +106,10 @@ impl<'a> Marks<'a> {
     fn may_leave_marks(&self) -> bool {
         let mut needs = Needs::default();
         needs.add(Some("main"), Permissions::SCHEMA);
-        self.access.is_some() && authorizer::check(self.connection.sqlite(), &mut needs).is_ok()
+        let sqlite = self.connection.sqlite();
+        self.access.is_some()
+            && authorizer::check(sqlite, &mut needs).is_ok()
+            && !authorizer::settings(sqlite).is_query_only()
     }
 
     /// The statement that records a setting, unless the marks already agree with it.

@@ -1,5 +1,6 @@
 //! Asks SQLite what a session has left in its connection.
 
+use ringlite_replica::{Error, rows::Value};
 use rusqlite::ffi;
 
 use super::configuration::defers_foreign_keys;
@@ -33,18 +34,33 @@ impl SessionConnection {
 
     /// Whether the session has a temporary table, view or trigger. True if that is unknown.
     pub(super) fn has_temporary_objects(&self) -> bool {
-        let find = || {
-            // Outside a transaction, any query ends a `PRAGMA defer_foreign_keys`.
-            let defers = defers_foreign_keys(self)?;
-            let mut query = self.control(Control::FindTemporaryObject)?;
-            let found = query.step();
-            query.reset()?;
-            if defers {
-                (self.internal()).run(&Setting::defer_foreign_keys(true).statement())?;
+        !self
+            .temporary_objects(1)
+            .is_ok_and(|names| names.is_empty())
+    }
+
+    /// The names of up to `count` of them.
+    pub(super) fn temporary_objects(&self, count: usize) -> Result<Vec<String>, Error> {
+        let mut names = Vec::new();
+        if !self.has_temporary_database() {
+            return Ok(names);
+        }
+        // Outside a transaction, any query ends a `PRAGMA defer_foreign_keys`.
+        let defers = defers_foreign_keys(self)?;
+        let mut query = self.control(Control::ListTemporaryObjects)?;
+        let mut list = || {
+            while names.len() < count && query.step()? == Step::Row {
+                if let Some(Value::Text(name)) = query.row()?.0.pop() {
+                    names.push(name);
+                }
             }
-            found
+            Ok(())
         };
-        self.has_temporary_database() && find() != Ok(Step::Done)
+        list().and(query.reset())?;
+        if defers {
+            (self.internal()).run(&Setting::defer_foreign_keys(true).statement())?;
+        }
+        Ok(names)
     }
 
     /// Whether no schema has a transaction. Each running statement that uses a database holds one,

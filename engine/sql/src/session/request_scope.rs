@@ -12,10 +12,10 @@ use super::SqlSession;
 use super::configuration::has_no_effect;
 use crate::counts;
 
+/// How many temporary objects are traced to their statements. Later ones count once others are gone.
+const OBJECTS_MAX: usize = 16;
 const SETTING_ADVICE: &str =
     "its HTTP request, so send it in the same request as the statements that need it, before them";
-const TEMPORARY_OBJECT: &str = "a temporary table, view or trigger lasts until the end of its \
-    HTTP request, and this one was discarded: drop it in the same request, or use a permanent table";
 
 impl SqlSession {
     /// Precedes each text of a batch.
@@ -27,50 +27,59 @@ impl SqlSession {
         }
     }
 
-    /// Follows each text, and records which one has created the state that exists now.
+    /// Follows each text, and records which one has created each part of the session's state.
     pub(super) fn note_leftovers(&self, batch: &mut Batch) {
-        if batch.keeps_transaction {
-            return;
-        }
-        let (index, exist) = (batch.progress.answers.len() - 1, self.leftovers(batch));
-        for (origin, exists) in batch.progress.leftovers.iter_mut().zip(exist) {
-            *origin = exists.map(|_| origin.map_or(index, |earlier| earlier.min(index)));
+        let (now, index) = (self.leftovers(batch), batch.progress.answers.len() - 1);
+        let earlier = std::mem::take(&mut batch.progress.leftovers);
+        for error in now {
+            let known = earlier.iter().find(|(_, known)| *known == error);
+            let origin = known.map_or(index, |(origin, _)| index.min(*origin));
+            batch.progress.leftovers.push((origin, error));
         }
     }
 
-    /// Fails the statements whose state is left. The others may have committed, and keep their
-    /// results unless the batch is one transaction. Returns whether there were any.
+    /// Fails the first statement whose state is left, if any, and returns whether there is one. The
+    /// others may have committed, and keep their results unless the batch is one transaction.
     pub(super) fn reject_leftovers(&self, batch: &mut Batch) -> bool {
-        let mut has_failed = false;
-        for (origin, error) in batch
-            .progress
-            .leftovers
-            .into_iter()
-            .zip(self.leftovers(batch))
-        {
-            let answers = &mut batch.progress.answers;
-            if let (Some(origin), Some(error)) = (origin, error)
-                && let Some((answer, _)) = answers.get_mut(origin)
-            {
-                if !matches!(answer, StatementResult::Failed(_)) {
-                    *answer = StatementResult::Failed(error);
-                }
-                if batch.is_transaction {
-                    answers.truncate(origin + 1);
-                }
-                has_failed = true;
+        if !batch.progress.leftovers.is_empty() {
+            // A rollback may have removed some.
+            self.note_leftovers(batch);
+        }
+        let leftovers = std::mem::take(&mut batch.progress.leftovers);
+        let Some((origin, error)) = leftovers.into_iter().min_by_key(|(origin, _)| *origin) else {
+            return false;
+        };
+        let answers = &mut batch.progress.answers;
+        if !matches!(answers[origin].0, StatementResult::Failed(_)) {
+            answers[origin].0 = StatementResult::Failed(error);
+        }
+        if batch.is_transaction {
+            answers.truncate(origin + 1);
+        }
+        true
+    }
+
+    /// The errors for the temporary objects and an unused setting, if the request ended now.
+    fn leftovers(&self, batch: &Batch) -> Vec<Error> {
+        if batch.keeps_transaction {
+            return Vec::new();
+        }
+        let unused = self.session.configuration.unused_setting();
+        let mut errors = Vec::from_iter(unused.map(|it| has_no_effect(it, SETTING_ADVICE)));
+        if batch.is_standalone {
+            match self.connection.temporary_objects(OBJECTS_MAX) {
+                Ok(names) => errors.extend(names.iter().map(|name| is_discarded(name))),
+                Err(unknown) => errors.push(unknown),
             }
         }
-        has_failed
+        errors
     }
+}
 
-    /// The errors for a temporary object and for an unused setting, if the request ended now.
-    fn leftovers(&self, batch: &Batch) -> [Option<Error>; 2] {
-        let has_objects = batch.is_standalone && self.connection.has_temporary_objects();
-        let unused = self.session.configuration.unused_setting();
-        [
-            has_objects.then(|| Error::misuse(ffi::SQLITE_ERROR, TEMPORARY_OBJECT)),
-            unused.map(|setting| has_no_effect(setting, SETTING_ADVICE)),
-        ]
-    }
+fn is_discarded(name: &str) -> Error {
+    let what = format!(
+        "the temporary object {name} was discarded, because it lasts until the end of its HTTP \
+         request: drop it in the same request, or use a permanent table"
+    );
+    Error::misuse(ffi::SQLITE_ERROR, what)
 }

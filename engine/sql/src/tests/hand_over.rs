@@ -186,3 +186,14 @@ fn a_captured_write_next_to_a_full_text_index_counts_its_own_rows() {
     write_as(&mut sql, SESSION, "INSERT INTO t (a) VALUES (1), (2), (3)");
     assert_eq!(counts(&mut sql, SESSION)[..2], [3, 3].map(Value::Integer));
 }
+
+#[test]
+fn captured_writes_commit_after_query_only_was_switched_on() {
+    let (_directory, mut sql) = two_sessions();
+    sql.set_format_level(ringlite_raft::FormatLevel::CHANGE_CAPTURE);
+    write_as(&mut sql, SESSION, "PRAGMA capture_changes = t");
+    let script = "BEGIN; INSERT INTO t (a) VALUES (1); PRAGMA query_only = ON; COMMIT";
+    write_as(&mut sql, SESSION, script);
+    assert_eq!(count(&mut sql, "t"), Value::Integer(1));
+    assert_eq!(first_value(&mut sql, SESSION, "PRAGMA query_only"), "1");
+}

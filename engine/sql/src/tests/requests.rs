@@ -68,11 +68,13 @@ fn merged_requests_do_not_see_the_counts_of_each_other() {
 #[test]
 fn the_statement_whose_state_is_left_behind_fails() {
     let (create, insert) = ("CREATE TEMP TABLE own (a)", "INSERT INTO log VALUES (1)");
+    let other = "CREATE TEMP VIEW other AS SELECT 1";
     let (setting, version) = ("PRAGMA foreign_keys = OFF", "PRAGMA user_version = 1");
     for (texts, is_transaction, failed, rows) in [
         (&[insert, create, insert][..], false, (3, vec![1]), 2),
         (&[insert, create, insert], true, (2, vec![1]), 0),
         (&[create, insert, "DROP TABLE own"], true, (3, vec![]), 1),
+        (&[create, other, "DROP TABLE own"], false, (3, vec![1]), 0),
         (&[insert, setting, version], false, (3, vec![1]), 1),
         (&[insert, setting, version], true, (2, vec![1]), 0),
         (&[setting, insert], false, (2, vec![]), 1),

@@ -285,6 +285,8 @@ pub enum Work {
         /// The session's options.
         options: SessionOptions,
     },
+    /// Ends the setup of a session, which continues from these counts. The reply has no rows.
+    Resume(SessionCounts),
     /// Compiles one statement.
     Prepare {
         /// Its text.
@@ -599,6 +601,15 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The reply to a query without columns.
+    pub fn no_rows() -> Self {
+        Self::Rows(RowBatch {
+            columns: std::iter::empty().collect(),
+            rows: Vec::new(),
+            complete: true,
+        })
+    }
+
     /// The reply to [`Work::Execute`].
     pub fn into_executed(self) -> Executed {
         match self {
@@ -667,6 +678,10 @@ pub struct ConnectionState {
     pub snapshots: Positions,
     /// The databases that are attached besides its own.
     pub attached: Vec<DatabaseId>,
+    /// Whether it has a temporary table, view or trigger.
+    pub has_temporary_objects: bool,
+    /// The session's counts. `None` if the run has not reached its connection.
+    pub counts: Option<SessionCounts>,
 }
 
 /// Why a run is stopped early.

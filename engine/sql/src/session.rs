@@ -63,6 +63,7 @@ use rusqlite::ffi;
 use statement_cache::Statements;
 pub(super) use value::Session;
 
+use super::counts;
 use super::schemas::SessionDatabase;
 use super::settings::Settings;
 use super::watch::Stopper;
@@ -216,6 +217,10 @@ impl SqlSession {
             Work::Borrow => unreachable!("a borrowed session runs no work here"),
             Work::Recorded(_) => unreachable!("the recording was set up before the run"),
             Work::Abandon(_) => unreachable!("the replica turns it into a rollback"),
+            Work::Resume(counts) => {
+                self.set_counts(counts);
+                Ok(Reply::no_rows())
+            }
             Work::Prepare { sql, allow_tail } => self.prepare(&sql, allow_tail),
             Work::Finalize(id) => self.finalize(id),
             Work::Continue => self.fetch(),
@@ -259,6 +264,8 @@ impl SqlSession {
 
     /// The state of the connection after a run.
     pub(super) fn connection_state(&self) -> ConnectionState {
+        // First, because it may load the schema, which takes a snapshot.
+        let has_temporary_objects = self.connection.has_temporary_objects();
         let databases = self.databases();
         let mut snapshots = self.attachments.detached_snapshots().clone();
         self.connection.add_snapshots(&mut snapshots);
@@ -275,6 +282,8 @@ impl SqlSession {
             ends_database: self.deletion.is_committed(),
             snapshots,
             attached: databases[1..].iter().map(|at| at.id).collect(),
+            has_temporary_objects,
+            counts: Some(counts::or_zero(self.connection.counts())),
         }
     }
 }

@@ -8,7 +8,6 @@ pub use ringlite_users::hash_password;
 
 pub mod machine {
     pub use ringlite_session::machine::*;
-    pub use ringlite_sql::settings::Settings;
 }
 
 pub mod sql {

@@ -63,7 +63,8 @@ pub use ringlite_protocol::position::Position;
 pub use ringlite_protocol::read_level::ReadLevel;
 pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
-    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result, ShardPlace, shard_of,
+    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Error, ErrorKind, Result, ShardPlace,
+    shard_of,
 };
 pub use ringlite_runtime::machine::{cores::cores, probe};
 pub use ringlite_runtime::slow_commits::SlowCommits;

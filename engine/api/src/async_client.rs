@@ -74,6 +74,12 @@ impl AsyncClient {
         Self(self.0.fork())
     }
 
+    /// Continues in a new session with the same PRAGMAs, like
+    /// [`Database::reset_session`](crate::Database::reset_session).
+    pub fn reset_session(&mut self) {
+        self.0.reset();
+    }
+
     /// Whether the last call left a `BEGIN` or `SAVEPOINT` transaction open.
     pub fn in_transaction(&self) -> bool {
         self.0.in_transaction()

@@ -49,7 +49,9 @@ use crate::rows::Rows;
 /// 10 s. A write whose leader fails is completed by the next one, exactly once.
 ///
 /// When the leader changes, the handle opens a new session. A transaction that was started with
-/// `BEGIN` is then rolled back, and one call returns `Error::NotLeader`.
+/// `BEGIN` is then rolled back, and one call returns `Error::NotLeader`. The new session
+/// continues `last_insert_rowid()`, `changes()` and `total_changes()`. If the old one had temporary
+/// objects or had run `ATTACH`, calls fail until [`Database::reset_session`].
 #[derive(Clone)]
 pub struct Database {
     pub(crate) session: Arc<Session>,
@@ -87,6 +89,16 @@ impl Database {
     #[must_use]
     pub fn with_attached(&self, others: &[&str]) -> Self {
         Self::new(self.session.fork(others))
+    }
+
+    /// Gives this handle and its clones a new session, which has only their PRAGMAs and the
+    /// databases of [`Database::with_attached`]. It rolls back a transaction that `BEGIN` has
+    /// opened, cancels running statements, and does not block.
+    ///
+    /// Call it after an error with the code `CODE_STATE_LOST`, and then create the temporary
+    /// objects and attach the databases again.
+    pub fn reset_session(&self) {
+        self.session.reset();
     }
 
     /// The database's name.

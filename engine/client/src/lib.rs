@@ -38,7 +38,7 @@ pub use source_file::SourceFile;
 use typed_error::TypedFailure;
 
 use ringlite_protocol::{
-    ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_TRAILER,
+    ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
     OPEN_TRANSACTION_STATE, PoolRequest, Request, Response, ServerEntry, VFS_NAME, WireError,
 };
 use ringlite_runtime::deadline;
@@ -281,7 +281,12 @@ impl Client {
         let here = if self.leader_only { OPEN_NO_PROXY } else { 0 };
         let request = Request::Open {
             name: database.to_owned(),
-            flags: flags | here | OPEN_TRANSACTION_STATE | OPEN_EXTENDED | OPEN_TRAILER,
+            flags: flags
+                | here
+                | OPEN_TRANSACTION_STATE
+                | OPEN_EXTENDED
+                | OPEN_TRAILER
+                | OPEN_REPORT,
             vfs: VFS_NAME.into(),
         };
         match self.request_about(database, &request)? {

@@ -2,7 +2,7 @@
 
 use ringlite_raft::{LogIndex, Term};
 use ringlite_replica::request::{
-    Reply, RowLimit, SessionOptions, Source, TransactionState, Work, WriteTag,
+    Reply, RowLimit, SessionOptions, SessionReport, Source, TransactionState, Work, WriteTag,
 };
 use ringlite_replica::writes::LogPosition;
 
@@ -30,9 +30,14 @@ impl Client {
         self.transaction
     }
 
-    /// Takes the last trailer that the server has sent. Older servers send none.
-    pub fn take_trailer(&mut self) -> Option<Trailer> {
-        self.connection.as_mut()?.trailer.take()
+    /// The last trailer that the server has sent. Older servers send none.
+    pub fn trailer(&self) -> Option<Trailer> {
+        self.connection.as_ref()?.trailer
+    }
+
+    /// The report in that trailer. Version 0.4.0 sends none.
+    pub fn report(&self) -> Option<SessionReport> {
+        self.trailer()?.report
     }
 
     /// Closes the connection.
@@ -106,7 +111,9 @@ impl Client {
         tag: Option<WriteTag>,
         interrupter: &Interrupter,
     ) -> Result<QueryEnd<Reply>, ClientError> {
-        self.take_trailer();
+        if let Some(connection) = &mut self.connection {
+            connection.trailer = None;
+        }
         self.set_tag(tag);
         let ended = match work {
             Work::Query {

@@ -29,6 +29,7 @@ mod principal;
 pub mod read_level;
 mod request;
 mod response;
+mod session_report;
 pub mod status;
 mod time_text;
 mod trailer;
@@ -43,7 +44,8 @@ pub use frame::transaction_state_of;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub use open_flags::OPEN_EXISTING;
 pub use open_flags::{
-    OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_TRAILER, OPEN_TRANSACTION_STATE, flags_of, options_of,
+    OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER, OPEN_TRANSACTION_STATE, flags_of,
+    options_of,
 };
 pub use pool::{CODE_EXPIRED, CODE_NOT_COMMITTED, PoolId, PoolRequest};
 pub use principal::{Password, Principal};

@@ -33,6 +33,9 @@ pub const OPEN_TRAILER: u64 = 1 << 39;
 /// Column names must end with their declared types.
 const OPEN_DECLARED_TYPES: u64 = 1 << 40;
 
+/// Trailers and the responses of a link must include the session's report. Version 0.4.0 has none.
+pub const OPEN_REPORT: u64 = 1 << 41;
+
 /// The 16 bits from here are the session's busy timeout in ticks of 10 ms, or 0 for the node's.
 const OPEN_WAIT_SHIFT: u32 = 48;
 
@@ -63,7 +66,8 @@ pub fn flags_of(options: SessionOptions) -> u64 {
             | OPEN_NO_PROXY
             | OPEN_TRANSACTION_STATE
             | OPEN_EXTENDED
-            | OPEN_TRAILER,
+            | OPEN_TRAILER
+            | OPEN_REPORT,
         |all, (_, flag)| all | flag,
     )
 }

@@ -259,7 +259,7 @@ impl Driver {
         self.replica.step(Input::Stopped);
         let effects = std::iter::from_fn(|| self.replica.next_effect());
         let replies = effects.filter_map(|effect| match effect {
-            Effect::Reply { request, reply, .. } => Some((request, reply)),
+            Effect::Reply { request, replied } => Some((request, replied.reply)),
             _ => None,
         });
         replies.collect()

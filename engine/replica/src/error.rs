@@ -121,6 +121,9 @@ pub const CODE_NOT_LEADER: i32 = 10 | (40 << 8);
 pub const CODE_OUTCOME_UNKNOWN: i32 = 4 | (41 << 8);
 /// The result code for a lost result, also an extended code of `SQLITE_ABORT`.
 const CODE_RESULT_LOST: i32 = 4 | (42 << 8);
+/// The result code of a session that has lost its temporary objects or attached databases, and
+/// fails until it is reset. It is an extended code of `SQLITE_ABORT` too.
+pub const CODE_STATE_LOST: i32 = 4 | (43 << 8);
 
 /// The mask for the primary result code within an extended one.
 const PRIMARY_CODE: i32 = 0xff;

@@ -22,8 +22,7 @@ use crate::member::Member;
 use crate::member::NodeAddress;
 use crate::payload::{DatabaseChange, RestoreId};
 use crate::request::{
-    MayWrite, Ran, Reply, Request, RequestId, SessionId, SessionOptions, StopReason,
-    TransactionState, Work,
+    MayWrite, Ran, Replied, Request, RequestId, SessionId, SessionOptions, StopReason, Work,
 };
 
 use crate::writes::SavedWrites;
@@ -453,9 +452,7 @@ pub enum Effect {
         /// The request.
         request: RequestId,
         /// The reply.
-        reply: Result<Reply, Error>,
-        /// Whether its session has a transaction open.
-        transaction: TransactionState,
+        replied: Replied,
     },
     /// Send a message. The driver releases it when `after` is durable.
     Send {

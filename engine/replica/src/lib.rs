@@ -52,6 +52,7 @@ mod positions;
 mod replica;
 pub mod request;
 pub mod rows;
+mod session_report;
 mod shard_place;
 mod speculation;
 pub mod writes;
@@ -64,7 +65,9 @@ pub use databases::{
 };
 pub use disk_space::DiskSpace;
 pub use driver::{Driver, Step};
-pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};
+pub use error::{
+    BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Error, ErrorKind, Result,
+};
 pub use files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 pub use interface::{
     ClusterEvent, DatabaseEffect, Effect, Guidance, Input, MemberStatus, Obstacle, Offer, Status,

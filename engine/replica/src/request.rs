@@ -14,6 +14,7 @@ pub use crate::batch_progress::{BatchPosition, BatchProgress};
 use crate::config::TICK_MS;
 use crate::positions::Positions;
 use crate::rows::{PackedRows, RowBatch, Value};
+pub use crate::session_report::{SessionCounts, SessionReport};
 use crate::writes::WriteId;
 pub use crate::writes::{Attempt, WriteTag};
 
@@ -352,6 +353,17 @@ impl Work {
         }
     }
 
+    /// Replaces the query of [`SessionCounts::resume_statement`] by its meaning.
+    pub(crate) fn or_resume(self) -> Self {
+        match &self {
+            Self::Query {
+                source: Source::Text { sql, .. },
+                ..
+            } => SessionCounts::of_resume_statement(sql).map_or(self, Self::Resume),
+            _ => self,
+        }
+    }
+
     /// The work without its recording.
     pub(crate) fn unrecorded(&self) -> &Self {
         match self {
@@ -558,6 +570,28 @@ pub enum TransactionState {
     Begun,
 }
 
+/// A reply, with the state of its session.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Replied {
+    /// The request's result.
+    pub reply: Result<Reply, Error>,
+    /// The session's transaction after it.
+    pub transaction: TransactionState,
+    /// The rest of the session's state.
+    pub report: Option<SessionReport>,
+}
+
+impl Replied {
+    /// The reply to a request that has no session.
+    pub fn without_session(reply: Result<Reply, Error>) -> Self {
+        Self {
+            reply,
+            transaction: TransactionState::None,
+            report: None,
+        }
+    }
+}
+
 /// A successful reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
@@ -634,15 +668,6 @@ pub struct Executed {
     pub last_insert_rowid: i64,
     /// Rows changed by the session's last INSERT, UPDATE or DELETE.
     pub changes: u64,
-}
-
-/// The counters that SQLite keeps for a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SessionCounts {
-    /// `last_insert_rowid()`.
-    pub last_insert_rowid: i64,
-    /// `changes()` and `total_changes()`.
-    pub changes: (i64, i64),
 }
 
 /// A digest of a database at one applied index, to compare replicas.

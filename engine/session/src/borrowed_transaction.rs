@@ -4,8 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use ringlite_node::shard::pending_requests::Replied;
-use ringlite_replica::request::{Executed, TransactionState};
+use ringlite_replica::request::{Executed, Replied, TransactionState};
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use ringlite_sql::borrowed_connection::BorrowedConnection;

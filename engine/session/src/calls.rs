@@ -16,7 +16,7 @@ use ringlite_runtime::lock;
 use ringlite_sql::settings::Settings;
 
 use crate::machine::{
-    Action, AfterLoss, Attempted, Call, ClientMachine, Delivery, Dispatch, Environment,
+    Action, AfterLoss, Attempted, Call, Carryover, ClientMachine, Delivery, Dispatch, Environment,
     TransactionStatus,
 };
 
@@ -25,8 +25,8 @@ pub(crate) trait Transport: Environment {
     /// The source of ids for writes, unless they would be of no use.
     fn write_ids(&self) -> Option<&WriteIds>;
 
-    /// Makes one attempt to get a session that has these settings.
-    async fn connect(&mut self, settings: &Settings) -> Attempted<()>;
+    /// Makes one attempt to get a session with this state.
+    async fn connect(&mut self, carryover: &Carryover) -> Attempted<()>;
 
     /// Sends the request when it is first polled. Dropping the future cancels a read, and rolls
     /// back a transaction that the request has begun.
@@ -50,7 +50,7 @@ pub(crate) struct Calls {
     /// Copies of the machine's state, so that reads of this node's copy need no lock.
     transaction: AtomicU8,
     has_settings: AtomicBool,
-    has_temporary_tables: AtomicBool,
+    has_private_state: AtomicBool,
 }
 
 struct State {
@@ -83,7 +83,7 @@ impl Calls {
             state: Mutex::new(State { machine, waiting }),
             transaction: AtomicU8::new(TransactionStatus::None as u8),
             has_settings: AtomicBool::new(settings != Settings::NONE),
-            has_temporary_tables: AtomicBool::new(false),
+            has_private_state: AtomicBool::new(false),
         }
     }
 
@@ -97,10 +97,7 @@ impl Calls {
         let State { machine, waiting } = &mut *state;
         (self.transaction).store(machine.transaction() as u8, Ordering::Release);
         (self.has_settings).store(*machine.settings() != Settings::NONE, Ordering::Release);
-        (self.has_temporary_tables).store(
-            machine.private_state.has_temporary_objects(),
-            Ordering::Release,
-        );
+        (self.has_private_state).store(machine.has_private_state(), Ordering::Release);
         let woken = machine.take_woken().into_iter();
         let woken = Vec::from_iter(woken.filter_map(|number| waiting.remove(&number)));
         drop(state);
@@ -115,16 +112,22 @@ impl Calls {
         }
     }
 
-    /// Makes calls fail that need the private state of `other`, whose session this one replaces.
-    pub(crate) fn replace(&self, other: &Self) {
-        let lost = other.with(|machine| machine.private_state.as_lost());
-        self.with(|machine| machine.private_state = lost);
+    /// Continues from the state of `other`, whose session this one replaces.
+    pub(crate) fn succeed(&self, other: &Self) {
+        other.with(|other| self.with(|machine| machine.succeed(other)));
     }
 
-    /// Whether the statements may name a temporary table, including one that has been lost.
-    pub(crate) fn names_temporary_table(&self, sql: &str) -> bool {
-        self.has_temporary_tables.load(Ordering::Acquire)
-            && lock(&self.state).machine.private_state.is_needed_by(sql)
+    /// See [`ClientMachine::has_private_state`].
+    pub(crate) fn has_private_state(&self) -> bool {
+        self.has_private_state.load(Ordering::Acquire)
+    }
+
+    /// Starts again with only the PRAGMAs. No call is sent until `end_session` has returned.
+    pub(crate) fn reset(&self, end_session: impl FnOnce()) {
+        self.with(|machine| {
+            machine.reset();
+            end_session();
+        });
     }
 
     /// See [`ClientMachine::settings_for_transaction`].
@@ -182,7 +185,8 @@ impl Calls {
                     })
                 }
                 (Action::Connect, _) => {
-                    let connected = Box::pin(transport.connect(&self.settings())).await;
+                    let carryover = self.with(|machine| machine.carryover());
+                    let connected = Box::pin(transport.connect(&carryover)).await;
                     self.next(transport, call, |machine, call| {
                         machine.connected(call, connected);
                     })

@@ -5,16 +5,15 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_client::{Client, ClientError};
-use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, Work};
-use ringlite_replica::rows::Value;
 use ringlite_replica::writes::WriteIds;
+use ringlite_replica::{CODE_STATE_LOST, Error};
 use ringlite_sql::settings::Settings;
 
 use crate::calls::{Calls, Outgoing, Transport};
 use crate::machine::{
-    AfterLoss, Attempted, Call, ClientMachine, Delivery, Destination, Environment, Failure, Retry,
-    WriteId, reads_counts,
+    AfterLoss, Attempted, Call, Carryover, Delivery, Destination, Environment, Failure, Retry,
+    WriteId,
 };
 use crate::scope::{Scope, sql_of};
 use crate::wire_session::{WireSession, set_up};
@@ -32,16 +31,14 @@ pub enum RequestFailure {
     Unknown(ClientError),
 }
 
-/// A session that keeps its PRAGMAs when its client reconnects.
+/// A session that keeps its PRAGMAs and counts when its client reconnects.
 pub struct ClientSession {
     calls: Calls,
     wire: WireSession,
     /// Counts the client's connections.
     generation: u64,
-    /// Whether the PRAGMAs have been restored on the current one.
+    /// Whether they have been restored on the current one.
     is_set_up: bool,
-    /// Whether `last_insert_rowid()` was lost, and has not been read since.
-    doubts_rowid: bool,
 }
 
 impl Default for ClientSession {
@@ -51,7 +48,6 @@ impl Default for ClientSession {
             wire: WireSession::default(),
             generation: 0,
             is_set_up: false,
-            doubts_rowid: false,
         }
     }
 }
@@ -64,7 +60,6 @@ impl ClientSession {
     pub fn reconnect(&mut self, client: &mut Client) -> Result<(), ClientError> {
         (self.wire, self.is_set_up) = (WireSession::default(), false);
         self.generation += 1;
-        self.doubts_rowid = (self.calls).with(|machine| machine.lacks_rowid(self.session()));
         client.reconnect()
     }
 
@@ -73,14 +68,16 @@ impl ClientSession {
         self.calls.in_transaction(|| self.wire.in_transaction())
     }
 
-    /// Announces writes that the next [`ClientSession::run`] sends without naming them.
-    ///
-    /// # Errors
-    /// They need a temporary table or a count of an earlier connection, or the connection fails.
-    pub fn declare_writes(&mut self, client: &mut Client, sql: &str) -> Result<(), RequestFailure> {
-        self.check_rowid(client, sql)?;
-        let declared = (self.calls).with(|machine| machine.declare_writes(self.session(), sql));
-        declared.map_err(|error| RequestFailure::Failed(rejection(&error)))
+    /// See [`Session::reset`](crate::Session::reset).
+    pub fn reset(&mut self, client: &mut Client) {
+        self.calls.reset(|| client.disconnect());
+        self.wire = WireSession::default();
+    }
+
+    /// Whether a statement reads counts that the session may not have. [`ClientSession::run`] then
+    /// needs its text.
+    pub fn doubts_counts(&self, sql: &str) -> bool {
+        self.calls.with(|machine| machine.doubts_counts(sql))
     }
 
     /// Calls `send`, which runs the statements `sql` on `client`.
@@ -93,46 +90,10 @@ impl ClientSession {
         sql: &str,
         send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, RequestFailure> {
-        self.check_rowid(client, sql)?;
-        self.attempt(client, sql, send)
-    }
-
-    /// Whether a statement may use a `last_insert_rowid()` that was lost. It then needs its own
-    /// request, because the INSERTs before it in a script would seem to set the value.
-    pub fn may_use_lost_rowid(&self, sql: &str) -> bool {
-        self.doubts_rowid && reads_counts(sql)
-    }
-
-    fn session(&self) -> Destination {
-        Destination::Remote(self.generation)
-    }
-
-    /// Not every INSERT sets the rowid, and the response to a query does not tell. So after a loss,
-    /// this asks for the value before the first statement that may use it.
-    fn check_rowid(&mut self, client: &mut Client, sql: &str) -> Result<(), RequestFailure> {
-        const QUERY: &str = "SELECT last_insert_rowid()";
-        let is_lost = |machine: &mut ClientMachine| machine.lacks_rowid(self.session());
-        if !self.may_use_lost_rowid(sql) || self.calls.with(is_lost) {
-            return Ok(());
-        }
-        let found = self.attempt(client, QUERY, |client| client.query(QUERY, &[]))?;
-        self.doubts_rowid = found.rows == [[Value::Integer(0)]];
-        if self.doubts_rowid {
-            self.calls.with(ClientMachine::lose_rowid);
-        }
-        Ok(())
-    }
-
-    fn attempt<T>(
-        &mut self,
-        client: &mut Client,
-        sql: &str,
-        send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
-    ) -> Result<T, RequestFailure> {
         let (was_open, work) = (self.in_transaction(), Work::execute(sql, Vec::new()));
         let mut attempt = OneAttempt {
             client,
-            session: self.session(),
+            session: Destination::Remote(self.generation),
             wire: &mut self.wire,
             is_set_up: &mut self.is_set_up,
             send: Some(send),
@@ -159,9 +120,13 @@ impl ClientSession {
 
 /// An error of the machine itself.
 fn rejection(error: &Error) -> ClientError {
+    let advice = match error.code() {
+        CODE_STATE_LOST => " (.reset resets the session)",
+        _ => "",
+    };
     ClientError::Failure {
         code: error.code().unsigned_abs().into(),
-        message: error.to_string(),
+        message: format!("{error}{advice}"),
     }
 }
 
@@ -176,7 +141,7 @@ struct OneAttempt<'a, Send, T> {
 }
 
 impl<Send, T> Environment for OneAttempt<'_, Send, T> {
-    fn session(&mut self, _: &Settings) -> Option<Destination> {
+    fn session(&mut self, _: &Carryover) -> Option<Destination> {
         (*self.is_set_up && self.send.is_some()).then_some(self.session)
     }
 
@@ -193,11 +158,11 @@ where
         None
     }
 
-    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+    async fn connect(&mut self, carryover: &Carryover) -> Attempted<()> {
         if self.send.is_none() {
             return Err(Failure::NotExecuted);
         }
-        match set_up(self.client, &Scope::default().setup(settings)) {
+        match set_up(self.client, &Scope::default().setup(carryover)) {
             Ok(()) => *self.is_set_up = true,
             Err(error) if error.ends_session() => return Err(Failure::NotExecuted),
             Err(error) => {

@@ -73,6 +73,7 @@ impl Session {
         &self,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.check_private_state()?;
         let (settings, mode) = (self.calls.settings_for_transaction(), Mode::Blocking);
         self.retry(|| {
             if self.runs_closures_locally() {
@@ -97,6 +98,7 @@ impl Session {
         self: &Arc<Self>,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
+        self.check_private_state()?;
         let (settings, mut work) = (self.calls.settings_for_transaction(), Some(work));
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
@@ -170,6 +172,7 @@ impl Session {
         level: ReadLevel,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
+        self.check_private_state()?;
         self.retry(|| {
             let snapshot = block_on(self.snapshot(level, Mode::Blocking))?;
             self.read_snapshot(&snapshot, None, &mut work)
@@ -186,6 +189,7 @@ impl Session {
         level: ReadLevel,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
+        self.check_private_state()?;
         let (mut work, mut route) = (Some(work), Route::new(LEADER_TIMEOUT, WriteId::None));
         loop {
             let attempt = async {

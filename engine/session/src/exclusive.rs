@@ -73,7 +73,15 @@ impl ExclusiveSession {
 
     /// Whether its calls may have created temporary objects or attached databases.
     pub fn has_private_state(&self) -> bool {
-        !(self.calls()).with(|machine| machine.private_state.has_only_counts())
+        self.calls().has_private_state()
+    }
+
+    /// See [`Session::reset`].
+    pub fn reset(&self) {
+        match &self.0 {
+            Inner::Embedded(session) => session.reset(),
+            Inner::Remote(client) => client.reset(),
+        }
     }
 
     /// Whether such state would have been lost, as far as that is known without a request.

@@ -16,8 +16,8 @@ use ringlite_sql::settings::Settings;
 pub(crate) use self::finder::LeaderFinder;
 use crate::calls::{Calls, Outgoing, Transport};
 use crate::machine::{
-    AfterLoss, Attempted, Call, ClientMachine, Delivery, Destination, Environment, Failure,
-    LEADER_TIMEOUT, WriteId,
+    AfterLoss, Attempted, Call, Carryover, ClientMachine, Delivery, Destination, Environment,
+    Failure, LEADER_TIMEOUT, WriteId,
 };
 use crate::remote_session::{RemoteSession, Upstream};
 use crate::route::Route;
@@ -85,6 +85,10 @@ impl LinkedClient {
         (self.calls).with(|machine| machine.has_lost_session(&mut OverLink(self)))
     }
 
+    pub(crate) fn reset(&self) {
+        self.calls.reset(|| self.remote.close());
+    }
+
     pub(crate) fn interrupt(&self) {
         self.calls.with(ClientMachine::interrupt);
         self.remote.interrupt();
@@ -115,8 +119,8 @@ impl Drop for LinkedClient {
 struct OverLink<'a>(&'a LinkedClient);
 
 impl Environment for OverLink<'_> {
-    fn session(&mut self, settings: &Settings) -> Option<Destination> {
-        self.0.remote.session(settings)
+    fn session(&mut self, carryover: &Carryover) -> Option<Destination> {
+        self.0.remote.session(carryover)
     }
 
     fn now(&self) -> Instant {
@@ -129,7 +133,7 @@ impl Transport for OverLink<'_> {
         Some(self.0.finder.write_ids())
     }
 
-    async fn connect(&mut self, _: &Settings) -> Attempted<()> {
+    async fn connect(&mut self, _: &Carryover) -> Attempted<()> {
         self.0.finder.connect().await.map_err(Failure::OpenFailed)
     }
 

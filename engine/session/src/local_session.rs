@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringlite_node::shard::Shard;
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::pending_requests::{Replied, Requester, SessionNotes, SharedReply};
+use ringlite_node::shard::pending_requests::{Requester, SessionNotes, SharedReply};
 use ringlite_replica::request::{
-    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work,
+    Replied, Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work,
 };
 use ringlite_replica::{Error, Result};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
@@ -35,7 +35,7 @@ impl PendingReply {
 
     pub(crate) async fn wait_with_state(&self) -> Replied {
         let replied = self.0.recv_async().await;
-        replied.unwrap_or_else(|_| Replied::failed(Error::Stopped))
+        replied.unwrap_or_else(|_| Replied::without_session(Err(Error::Stopped)))
     }
 }
 

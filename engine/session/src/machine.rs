@@ -1,5 +1,5 @@
 //! The client's state machine. It decides, without IO, when a call is sent, whether it is retried,
-//! what a lost transaction means for other calls, and which PRAGMAs a new session gets.
+//! what a lost transaction means for other calls, and which state a new session gets.
 //!
 //! Every front end drives it with its own transport, and so does the simulator:
 //!
@@ -16,8 +16,8 @@ mod call;
 mod destination;
 mod failure;
 mod order;
-mod private_state;
 mod retry;
+mod session_state;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,6 @@ mod transaction;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::request::{Executed, Reply, TransactionState, Work};
-use ringlite_replica::rows::RowBatch;
 use ringlite_replica::{Error, Result};
 use ringlite_sql::settings::Settings;
 use rusqlite::ffi;
@@ -36,13 +35,13 @@ use self::call::{Conclusion, FollowUp, Stage};
 pub use self::destination::Destination;
 pub use self::failure::{Attempted, Failure};
 use self::order::{CallOrder, Follows};
-pub use self::private_state::reports_lost_state;
-pub(crate) use self::private_state::{PrivateState, reads_counts};
 use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
+pub use self::session_state::Carryover;
+use self::session_state::{COUNTS_QUERY, SessionState};
 pub use self::settings::{RecordedSettings, only_disables_foreign_keys};
 pub use self::transaction::{AfterLoss, TransactionStatus};
-use self::transaction::{Member, Transaction, View};
+use self::transaction::{Member, Traits, Transaction, View};
 
 /// How long a call waits for earlier ones that are in flight. Their futures may never be polled
 /// again, so there has to be a limit.
@@ -50,8 +49,8 @@ const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What the machine needs to know from its transport. None of it may block.
 pub trait Environment {
-    /// The session that can take a request now, if there is one. A new one gets `settings`.
-    fn session(&mut self, settings: &Settings) -> Option<Destination>;
+    /// The session that can take a request now, if there is one. A new one gets `carryover`.
+    fn session(&mut self, carryover: &Carryover) -> Option<Destination>;
 
     /// The time. It is needed only when a call has to wait.
     fn now(&self) -> Instant;
@@ -69,11 +68,13 @@ pub struct ClientMachine {
     view: View,
     after_loss: AfterLoss,
     settings: RecordedSettings,
-    pub(crate) private_state: PrivateState,
+    state: SessionState,
     /// Whether the lost transaction may have committed.
     is_outcome_unknown: bool,
     /// The calls below this number are interrupted.
     interrupted_below: u64,
+    /// The calls below this number were issued before the last reset.
+    reset_below: u64,
     /// The first session that has replied.
     first_session: Option<Destination>,
 }
@@ -98,28 +99,41 @@ impl ClientMachine {
         self.settings.for_transaction()
     }
 
-    /// Checks and records writes that a call sends without its text, which would be slow to
-    /// classify.
-    ///
-    /// # Errors
-    /// They need state of an earlier session.
-    pub(crate) fn declare_writes(&mut self, to: Destination, sql: &str) -> Result<()> {
-        if let Some(lost) = self.private_state.find_loss(to, sql) {
-            self.private_state.forget(&lost);
-            return Err(lost.error());
+    /// What a new session is given.
+    pub fn carryover(&self) -> Carryover {
+        Carryover {
+            settings: *self.settings.get(),
+            counts: self.state.counts(),
         }
-        self.private_state.note_counts(to, sql, None);
-        Ok(())
     }
 
-    /// Whether `last_insert_rowid()` was lost, and no INSERT in this session may have set it since.
-    pub(crate) fn lacks_rowid(&self, session: Destination) -> bool {
-        self.private_state.lacks_rowid(session)
+    /// Whether the caller may rely on temporary objects or attached databases, lost or not.
+    pub(crate) fn has_private_state(&self) -> bool {
+        self.state.has_private_state()
     }
 
-    /// Makes `last_insert_rowid()` count as lost.
-    pub(crate) fn lose_rowid(&mut self) {
-        self.private_state.lose_rowid();
+    /// Fails if those are known to be lost.
+    pub(crate) fn check_private_state(&self, environment: &mut impl Environment) -> Result<()> {
+        self.state.check(environment.session(&self.carryover()))
+    }
+
+    /// Whether these statements read counts that their session may not have.
+    pub(crate) fn doubts_counts(&self, sql: &str) -> bool {
+        self.state.doubts_counts(sql)
+    }
+
+    /// Continues from the state of another machine, whose session this one replaces.
+    pub(crate) fn succeed(&mut self, other: &Self) {
+        self.state = other.state.clone();
+        self.state.move_to(None);
+    }
+
+    /// Forgets all but the PRAGMAs, and interrupts the current calls. The transport must end its
+    /// session before the next call.
+    pub fn reset(&mut self) {
+        self.interrupt();
+        self.reset_below = self.interrupted_below;
+        (self.view, self.state, self.first_session) = (View::None, SessionState::default(), None);
     }
 
     /// The transaction, as the caller has seen it.
@@ -141,7 +155,7 @@ impl ClientMachine {
     pub(crate) fn has_lost_session(&self, environment: &mut impl Environment) -> bool {
         environment.leadership().is_stopped
             || self.first_session.is_some()
-                && self.first_session != environment.session(self.settings.get())
+                && self.first_session != environment.session(&self.carryover())
     }
 
     /// Sets what follows the loss of a transaction.
@@ -214,17 +228,25 @@ impl ClientMachine {
 
     /// Takes the result of [`Action::Send`].
     pub fn delivered(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
+        call.is_in_flight = false;
         match &mut call.stage {
             Stage::Attempting => self.attempted(call, to, delivery),
             Stage::Checking => self.checked(call, delivery),
+            Stage::CheckingCounts => self.checked_counts(call, to, delivery),
             Stage::Concluding(conclusion) => {
-                if let Some(FollowUp::Probe(probe)) = conclusion.follow_ups.pop()
+                if let Some(follow_up) = conclusion.follow_ups.pop()
                     && let Delivery::Replied {
                         reply: Ok(Reply::Rows(batch)),
                         ..
                     } = &delivery
                 {
-                    self.settings.note_probed(&probe, &batch.rows);
+                    match follow_up {
+                        FollowUp::Probe(probe) => self.settings.note_probed(&probe, &batch.rows),
+                        FollowUp::PrivateState => {
+                            self.state.note_queried(to, !batch.rows.is_empty());
+                        }
+                        FollowUp::Replay(_) => {}
+                    }
                 }
                 // It may have received the only report of a rollback.
                 self.view.require_check();
@@ -241,6 +263,12 @@ impl ClientMachine {
         }
         if call.member.is_some() && !mutation!(DroppedCallNotChecked) {
             self.view.require_check();
+        }
+        if call.number >= self.reset_below {
+            self.state.is_lost |= call.may_hide_private_state;
+            if call.is_in_flight {
+                (self.state).presume(call.traits, call.member.is_some() && !call.may_commit);
+            }
         }
         self.order.remove(call.number, call.is_ordered, false);
     }
@@ -274,9 +302,12 @@ impl ClientMachine {
         if call.number < self.interrupted_below {
             call.prevent_rerun(Error::interrupted())?;
         }
+        self.state
+            .check(None)
+            .or_else(|lost| call.prevent_rerun(lost))?;
         let pinned = member.map(|member| member.session);
         match (
-            pinned.or_else(|| environment.session(self.settings.get())),
+            pinned.or_else(|| environment.session(&self.carryover())),
             follows,
         ) {
             (Some(to), Follows::Nothing) => self.dispatch(call, to, member),
@@ -312,11 +343,7 @@ impl ClientMachine {
             self.view = View::None;
             if !call.traits.commits {
                 call.conclude(Ok(match call.traits.is_query {
-                    true => Reply::Rows(RowBatch {
-                        columns: std::iter::empty().collect(),
-                        rows: Vec::new(),
-                        complete: true,
-                    }),
+                    true => Reply::no_rows(),
                     false => Reply::Executed(Executed::default()),
                 }));
                 return Ok(Action::Return(self.finish(call)));
@@ -334,10 +361,10 @@ impl ClientMachine {
         to: Destination,
         member: Option<Member>,
     ) -> Result<Action> {
-        if let Some(lost) = self.private_state.find_loss(to, &call.sql) {
-            let error = call.lost_state.insert(lost).error();
-            call.prevent_rerun(error)?;
-        }
+        self.state.move_to(Some(to));
+        self.state
+            .check(None)
+            .or_else(|lost| call.prevent_rerun(lost))?;
         call.has_connected = false;
         call.member = call.member.or(member);
         let traits = call.traits;
@@ -358,6 +385,12 @@ impl ClientMachine {
             dispatch.may_commit = false;
             return Ok(Action::Send(dispatch));
         }
+        if call.counts_checked_in != Some(to) && self.state.doubts_counts(&call.sql) {
+            call.stage = Stage::CheckingCounts;
+            dispatch.instead = Some(Work::query(COUNTS_QUERY, Vec::new()));
+            (dispatch.may_commit, call.may_commit) = (false, false);
+            return Ok(Action::Send(dispatch));
+        }
         if member.is_some() && traits.commits {
             self.order.note_commit(call.number);
         }
@@ -365,18 +398,20 @@ impl ClientMachine {
             self.view.note_sent(call.number, traits);
         }
         self.order.note_dispatch(call.number);
-        call.may_commit = dispatch.may_commit;
+        (call.may_commit, call.is_in_flight) = (dispatch.may_commit, true);
         Ok(Action::Send(dispatch))
     }
 
     fn attempted(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
         let is_member = call.member.is_some() && !call.retry.is_in_doubt();
+        let queries_state = self.note_state(call, to, &delivery);
         let mut report = None;
         let attempted = match delivery {
             Delivery::Replied {
                 reply,
                 transaction,
                 is_guarded,
+                ..
             } => {
                 report = Some((transaction, Transaction::new(to, is_guarded)));
                 reply.map_err(Failure::Final)
@@ -399,9 +434,8 @@ impl ClientMachine {
         call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
         let sql = call.sql.clone();
-        if let Some((state, _)) = report {
+        if report.is_some() {
             self.first_session.get_or_insert(to);
-            self.record_private_state(call, to, attempted.as_ref().ok(), state);
         }
         let rejection = match &attempted {
             Err(Failure::Final(error)) if is_in_doubt => Some(error.clone()),
@@ -419,39 +453,60 @@ impl ClientMachine {
         if let Some((state, transaction)) = report {
             (conclusion.state, conclusion.transaction) = (state, Some(transaction));
             self.record_settings(&sql, conclusion, is_in_doubt);
+            (conclusion.follow_ups).extend(queries_state.then_some(FollowUp::PrivateState));
         }
     }
 
-    /// `reply` is `None` after an error, before which a script may have run statements.
-    fn record_private_state(
-        &mut self,
-        call: &Call,
-        session: Destination,
-        reply: Option<&Reply>,
-        transaction: Option<TransactionState>,
-    ) {
-        let (state, traits) = (&mut self.private_state, call.traits);
-        let has_run = reply.is_some_and(|reply| !matches!(reply, Reply::NotCommitted));
-        let is_undoable = call.member.is_some()
-            && (!call.may_commit || matches!(reply, Some(Reply::NotCommitted)));
-        match transaction {
-            Some(TransactionState::None) if is_undoable => state.discard_new(),
-            // The end of the previous transaction may have gone unreported.
-            Some(TransactionState::Begun) => state.end_transaction(session, false),
-            _ => {}
+    /// Takes what an attempt shows about the session's state. Returns whether a query has to find
+    /// out if it has private state.
+    fn note_state(&mut self, call: &mut Call, to: Destination, delivery: &Delivery) -> bool {
+        // The session of one transaction has no successor.
+        if self.after_loss == AfterLoss::Final || call.number < self.reset_below {
+            return false;
         }
-        if (has_run || traits.is_script) && !traits.is_read {
-            let rowid = match reply {
-                Some(Reply::Executed(executed)) => Some(executed.last_insert_rowid),
-                _ => None,
-            };
-            state.note_counts(session, &call.sql, rowid);
-            if traits.may_change_schema {
-                state.note_schema(session, &call.sql, is_undoable);
+        let (state, is_member) = (&mut self.state, call.member.is_some());
+        match *delivery {
+            Delivery::Replied {
+                transaction: Some(transaction),
+                report,
+                ..
+            } => {
+                state.note_reply(to, call.traits, transaction, report);
+                !state.has_reports()
+                    && state.commits_private_state()
+                    && transaction == TransactionState::None
+                    && (call.traits.may_change_schema || is_member)
             }
+            Delivery::Lost { .. } => {
+                call.may_hide_private_state |=
+                    call.traits.creates_private || is_member && state.commits_private_state();
+                false
+            }
+            _ => false,
         }
-        if transaction == Some(TransactionState::None) {
-            state.end_transaction(session, has_run);
+    }
+
+    /// Takes the reply to the query for the counts that a call reads.
+    fn checked_counts(&mut self, call: &mut Call, to: Destination, delivery: Delivery) {
+        call.stage = Stage::Attempting;
+        match delivery {
+            Delivery::Replied {
+                reply: Ok(Reply::Rows(batch)),
+                report,
+                ..
+            } => {
+                (self.state).note_reply(to, Traits::default(), TransactionState::Open, report);
+                call.counts_checked_in = Some(to);
+                let checked = self.state.check_counts(&call.sql, &batch.rows.concat());
+                if let Err(error) = checked.or_else(|lost| call.prevent_rerun(lost)) {
+                    call.conclude(Err(error));
+                }
+            }
+            // This error says nothing about the earlier attempt.
+            Delivery::Replied {
+                reply: Err(error), ..
+            } if call.retry.is_in_doubt() => self.attempted(call, to, Delivery::OpenFailed(error)),
+            delivery => self.attempted(call, to, delivery),
         }
     }
 
@@ -518,10 +573,14 @@ impl ClientMachine {
             unreachable!("the call has a result");
         };
         let result = call.explain(conclusion.result);
-        if let Some(lost) = call.lost_state.take()
-            && result.as_ref().is_err_and(|error| *error == lost.error())
-        {
-            self.private_state.forget(&lost);
+        if call.may_hide_private_state && call.number >= self.reset_below {
+            let has_had_no_effect = match &result {
+                Err(Error::NotLeader { .. }) => true,
+                Err(Error::OutcomeUnknown) | Ok(_) => false,
+                Err(_) => !call.traits.is_script,
+            };
+            // A retry that has run again has created the state in the new session.
+            self.state.is_lost |= !has_had_no_effect && !self.state.has_private_state();
         }
         let is_member = call.member.is_some();
         let state = match conclusion.state {
@@ -560,9 +619,6 @@ impl ClientMachine {
     fn lose(&mut self, call: &Call, error: &Error) {
         self.lose_transaction();
         self.is_outcome_unknown = matches!(error, Error::OutcomeUnknown);
-        if !self.is_outcome_unknown {
-            self.private_state.discard_new();
-        }
         if !mutation!(UnsentCallOutlivesTransaction) {
             self.order.cancel_rest_of_transaction(
                 call.number,

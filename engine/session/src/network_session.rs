@@ -22,7 +22,9 @@ pub use self::target::Target;
 pub(crate) use self::target::connect_error;
 use self::transport::OverSocket;
 use crate::calls::Calls;
-use crate::machine::{AfterLoss, Call, ClientMachine, LEADER_TIMEOUT, TransactionStatus, WriteId};
+use crate::machine::{
+    AfterLoss, Call, Carryover, ClientMachine, LEADER_TIMEOUT, TransactionStatus, WriteId,
+};
 use crate::route::Route;
 use crate::scope::Scope;
 
@@ -59,7 +61,7 @@ impl NetworkSession {
         let mut transport = OverSocket::new(Arc::new(target), scope);
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            match route.settle(transport.open(&Settings::NONE)) {
+            match route.settle(transport.open(&Carryover::of(Settings::NONE))) {
                 Some(opened) => return opened.map(|()| Self::new(transport, Settings::NONE)),
                 None => std::thread::sleep(route.pause(None)?),
             }
@@ -75,8 +77,18 @@ impl NetworkSession {
     #[must_use]
     pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
         let next = Self::new(self.transport.fork_with(adjust), self.calls.settings());
-        next.calls.replace(&self.calls);
+        next.calls.succeed(&self.calls);
         next
+    }
+
+    /// See [`Session::reset`](crate::Session::reset).
+    pub fn reset(&mut self) {
+        self.calls.reset(|| drop(self.transport.disconnect()));
+    }
+
+    /// Whether its calls may have created temporary objects or attached databases.
+    pub fn has_private_state(&self) -> bool {
+        self.calls.has_private_state()
     }
 
     /// Its cluster and database.

@@ -12,10 +12,10 @@ use ringlite_replica::Result;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_sql::settings::Settings;
-use ringlite_syntax::statement_text::starts_as_query;
+use ringlite_syntax::statement_text::{calls_function, starts_as_query};
 
 use crate::closures::Connection;
-use crate::machine::{TransactionStatus, reads_counts};
+use crate::machine::TransactionStatus;
 use crate::session::Session;
 use crate::shortcut::Shortcut;
 use crate::workers::Mode;
@@ -128,10 +128,11 @@ impl Session {
         })
     }
 
-    /// Only the session has its temporary tables and its counts, whatever the level.
+    /// Only the session has its private state and its counts, whatever the level.
     fn need_of_query(&self, level: ReadLevel, sql: &str) -> Result<Need> {
+        const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
         Ok(match self.need(level)? {
-            Need::LocalCopy if self.calls.names_temporary_table(sql) || reads_counts(sql) => {
+            Need::LocalCopy if self.has_private_state() || calls_function(sql, &COUNTS) => {
                 Need::Current(None)
             }
             need => need,
@@ -208,7 +209,7 @@ impl Session {
             self.remote.has_state()
         };
         has_state
-            || self.calls.names_temporary_table(sql)
+            || self.has_private_state()
             || self.calls.transaction() != TransactionStatus::None
             || !self.scope.attached.is_empty()
             || !starts_as_query(sql)

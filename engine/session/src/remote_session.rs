@@ -14,7 +14,7 @@ use ringlite_sql::settings::Settings;
 
 use crate::calls::Outgoing;
 use crate::linked_client::LeaderFinder;
-use crate::machine::{Attempted, Delivery, Destination, Failure};
+use crate::machine::{Attempted, Carryover, Delivery, Destination, Failure};
 use crate::released::PooledSession;
 use crate::scope::{Scope, is_read};
 use crate::shard_client::ShardClient;
@@ -97,13 +97,13 @@ impl RemoteSession {
 
     /// A session on the current leader. A new one opens with its first request, which saves a round
     /// trip.
-    pub(crate) fn session(&self, settings: &Settings) -> Option<Destination> {
+    pub(crate) fn session(&self, carryover: &Carryover) -> Option<Destination> {
         let mut current = lock(&self.current);
-        self.choose(&mut current, settings, false)?;
+        self.choose(&mut current, carryover, false)?;
         Some(Destination::Remote(current.generation))
     }
 
-    fn choose(&self, current: &mut Current, settings: &Settings, create: bool) -> Option<()> {
+    fn choose(&self, current: &mut Current, carryover: &Carryover, create: bool) -> Option<()> {
         let connection: Arc<dyn LinkEnd> = match &self.upstream {
             Upstream::Network(finder) => finder.current()?,
             Upstream::Shard(shard) => match shard.handle.link.path() {
@@ -112,7 +112,7 @@ impl RemoteSession {
                 Path::Released => {
                     let new = || PooledSession::new(shard, &self.scope);
                     let pooled = self.pooled.get_or_init(new);
-                    pooled.set_settings(settings);
+                    pooled.set_settings(&carryover.settings);
                     if !matches!(current.target, Some(Target::Pooled(_))) {
                         current.replace(Target::Pooled(Arc::clone(pooled)));
                     }
@@ -120,12 +120,17 @@ impl RemoteSession {
                 }
             },
         };
-        if !matches!(&current.target, Some(Target::Linked(at)) if at.is_open_on(&connection)) {
+        if let Some(Target::Linked(linked)) = &current.target
+            && linked.is_open_on(&connection)
+        {
+            // A late reply of the session before it may have changed the counts.
+            linked.update_setup(|| self.scope.setup(carryover));
+        } else {
             let open = Open {
                 principal: Principal::Node,
                 database: self.scope.database.clone(),
                 flags: flags_of(self.scope.options) | if create { 0 } else { OPEN_EXISTING },
-                setup: self.scope.setup(settings),
+                setup: self.scope.setup(carryover),
             };
             current.replace(Target::Linked(Arc::new(LinkSession::new(connection, open))));
         }
@@ -136,7 +141,8 @@ impl RemoteSession {
     pub(crate) async fn create(&self, mode: Mode) -> Attempted<()> {
         let target = {
             let mut current = lock(&self.current);
-            (self.choose(&mut current, &Settings::NONE, true)).and_then(|()| current.target.clone())
+            (self.choose(&mut current, &Carryover::of(Settings::NONE), true))
+                .and_then(|()| current.target.clone())
         };
         let session = match target.ok_or(Failure::NotExecuted)? {
             Target::Pooled(pooled) => return pooled.create(mode).await,
@@ -194,7 +200,7 @@ impl RemoteSession {
         };
         let delivery = match reply.await {
             Ok(LinkReply { reply, status }) => {
-                Delivery::of_reply(reply, status.transaction, status.is_guarded)
+                Delivery::of_reply(reply, status.transaction, status.is_guarded, status.report)
             }
             Err(LinkFailure::Invalid(error)) => Delivery::rejected(error),
             // The link may only have too many calls.

@@ -1,9 +1,10 @@
 //! What a session is opened with, wherever that happens.
 
-use ringlite_replica::request::{SessionOptions, Source, Work};
-use ringlite_sql::settings::Settings;
+use ringlite_replica::request::{SessionCounts, SessionOptions, Source, Work};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::is_single_read;
+
+use crate::machine::Carryover;
 
 /// A session's database, attached databases and options.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +35,20 @@ impl Scope {
     }
 
     /// The statements to run in a session that was just opened.
-    pub(crate) fn setup(&self, settings: &Settings) -> Vec<String> {
+    pub(crate) fn setup(&self, carryover: &Carryover) -> Vec<String> {
+        let Carryover { settings, counts } = carryover;
         let attach = |name: &String| format!("ATTACH {0} AS {0}", quoted(name));
         let pragmas = settings.iter().map(|setting| setting.statement());
-        self.attached.iter().map(attach).chain(pragmas).collect()
+        // It also tells the leader that these attachments are not private state.
+        let resumes = *counts != SessionCounts::default() || !self.attached.is_empty();
+        let resume = resumes.then(|| counts.resume_statement());
+        // The PRAGMAs are last, because a statement may use up a transient one.
+        self.attached
+            .iter()
+            .map(attach)
+            .chain(resume)
+            .chain(pragmas)
+            .collect()
     }
 }
 

@@ -16,7 +16,7 @@ use crate::calls::Calls;
 use crate::changes::WatchedDatabase;
 use crate::local_session::LocalSession;
 use crate::machine::{
-    AfterLoss, Call, ClientMachine, Failure, LEADER_TIMEOUT, TransactionStatus, WriteId,
+    AfterLoss, Call, Carryover, ClientMachine, Failure, LEADER_TIMEOUT, TransactionStatus, WriteId,
 };
 use crate::remote_session::{RemoteSession, Upstream};
 use crate::route::{Route, Step};
@@ -120,7 +120,10 @@ impl Session {
     /// needs no leader.
     pub(crate) async fn connect(shard: &Arc<ShardClient>, name: &str, mode: Mode) -> Result<Self> {
         let session = Self::lazy(shard, name);
-        match session.open_locally(true, &Settings::NONE).await {
+        match session
+            .open_locally(true, &Carryover::of(Settings::NONE))
+            .await
+        {
             Err(Error::NotLeader { .. }) if shard.local_copy(name).await.is_ok() => {}
             Err(Error::NotLeader { .. } | Error::OutcomeUnknown) => session.create(mode).await?,
             opened => opened?,
@@ -134,7 +137,9 @@ impl Session {
         loop {
             let opened = match route.next(Some(self.shard()))? {
                 Step::Local if self.is_local() => {
-                    let opened = self.open_locally(true, &Settings::NONE).await;
+                    let opened = self
+                        .open_locally(true, &Carryover::of(Settings::NONE))
+                        .await;
                     opened.map_err(Failure::of_open)
                 }
                 Step::Local => continue,
@@ -170,13 +175,40 @@ impl Session {
         self.derive(options, self.calls.settings(), &[])
     }
 
-    /// Like [`Session::fork_with`], for a session that takes this one's place. Its calls fail if
-    /// they need this one's temporary tables or counts.
+    /// Like [`Session::fork_with`], for a session that takes this one's place. It gets the counts,
+    /// and fails until a reset if this one has private state.
     #[must_use]
     pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
         let next = self.fork_with(adjust);
-        next.calls.replace(&self.calls);
+        next.calls.succeed(&self.calls);
         next
+    }
+
+    /// Continues in a new session that has only the databases and PRAGMAs of this one. That rolls
+    /// back its transaction, interrupts its calls, and ends its failure after a loss of state.
+    pub fn reset(&self) {
+        self.calls.reset(|| {
+            self.close_locally();
+            self.remote.close();
+        });
+    }
+
+    /// Whether its calls may have created temporary objects or attached databases.
+    pub fn has_private_state(&self) -> bool {
+        self.calls.has_private_state()
+    }
+
+    /// Fails if those are known to be lost. It is for calls that run in another session.
+    pub(crate) fn check_private_state(&self) -> Result<()> {
+        if !self.has_private_state() {
+            return Ok(());
+        }
+        let mut node = ViaNode {
+            session: self,
+            mode: Mode::Async,
+        };
+        self.calls
+            .with(|machine| machine.check_private_state(&mut node))
     }
 
     /// Whether this node is the leader of its database.

@@ -50,6 +50,7 @@ impl Session {
     /// # Errors
     /// Those of [`Session::run`].
     pub async fn begin(&self, others: &[&str], mode: Mode) -> Result<Transaction> {
+        self.check_private_state()?;
         let settings = self.calls.settings_for_transaction();
         self.begin_write(settings, others, mode).await
     }
@@ -237,9 +238,8 @@ impl Transaction {
 #[cfg(test)]
 mod tests {
     use futures_lite::future::block_on;
-    use ringlite_node::shard::pending_requests::Replied;
     use ringlite_node::startup::NodeSettings;
-    use ringlite_replica::request::{Executed, TransactionState};
+    use ringlite_replica::request::{Executed, Replied};
 
     use super::*;
     use crate::router::Router;
@@ -254,10 +254,7 @@ mod tests {
         block_on(transaction.run(execute("CREATE TABLE t (a)"), Mode::Blocking)).unwrap();
         let (respond, response) = flume::bounded(1);
         let executed = Reply::Executed(Executed::default());
-        let replied = Replied {
-            reply: Ok(executed),
-            transaction: TransactionState::None,
-        };
+        let replied = Replied::without_session(Ok(executed));
         respond.send(replied).unwrap();
         drop(respond);
         lock(&transaction.borrowed).as_mut().unwrap().1 = PendingReply(response);

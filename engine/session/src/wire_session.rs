@@ -63,7 +63,7 @@ impl WireSession {
         let unlimited = write_without_row_limit(work);
         let work = unlimited.as_ref().unwrap_or(work);
         let ended = client.run_work(work, tag, &connection.interrupter);
-        note(client.take_trailer(), ended.is_ok());
+        note(client.trailer(), ended.is_ok());
         // A statement with RETURNING has taken effect when it ends between two rows.
         let reply = match ended {
             Ok(QueryEnd::Whole(reply)) => Ok(reply),
@@ -119,6 +119,7 @@ impl WireSession {
             reply,
             transaction: Some(self.transaction),
             is_guarded: false,
+            report: client.report(),
         }
     }
 
@@ -156,6 +157,7 @@ pub(crate) fn rolled_back(error: Error) -> Delivery {
         reply: Err(error),
         transaction: Some(TransactionState::None),
         is_guarded: false,
+        report: None,
     }
 }
 

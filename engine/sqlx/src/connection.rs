@@ -45,7 +45,7 @@ enum Operation {
 impl Operation {
     async fn run(self, session: &Session) -> Result<Reply, Error> {
         match self {
-            Self::Run(work) => return session.run_for_caller(work).await,
+            Self::Run(work) => return session.run(work).await,
             Self::Begin(level, statement) => session.begin(level, statement).await?,
             Self::Commit(level) => session.commit(level).await?,
             Self::Rollback(level) => session.roll_back(level).await?,
@@ -184,15 +184,13 @@ impl RingliteConnection {
     pub(crate) async fn write(&mut self, work: Work) -> Result<Reply, Error> {
         self.queue(Operation::Run(work));
         let reply = self.settle().await;
-        self.session.mark_error_seen();
         self.show_to_caller(reply)
     }
 
     /// Runs work that is cancelled if this future is dropped.
     pub(crate) async fn read(&mut self, work: Work) -> Result<Reply, Error> {
         drop(self.settle().await);
-        let reply = self.session.run_for_caller(work).await;
-        self.session.mark_error_seen();
+        let reply = self.session.run(work).await;
         self.show_to_caller(reply)
     }
 

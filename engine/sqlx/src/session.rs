@@ -2,10 +2,10 @@
 //! savepoints.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use ringlite_replica::request::{Reply, Work};
-use ringlite_session::machine::{reports_lost_state, transaction_aborted};
+use ringlite_session::machine::transaction_aborted;
 use rusqlite::ffi;
 use sqlx_core::Error;
 use sqlx_core::sql_str::SqlStr;
@@ -24,8 +24,6 @@ pub(crate) struct Session {
     /// Whether a migration has switched foreign keys back on, in place of restoring their default.
     /// The two differ for table rebuilds, so the pool must not reuse the connection either.
     pub(crate) imitates_default: AtomicBool,
-    /// Only the first statement that needs lost state fails, and its caller may have left.
-    unseen_loss: Mutex<Option<ringlite_replica::Error>>,
 }
 
 impl Session {
@@ -35,7 +33,6 @@ impl Session {
             levels: AtomicUsize::new(0),
             is_broken: AtomicBool::new(false),
             imitates_default: AtomicBool::new(false),
-            unseen_loss: Mutex::default(),
         }
     }
 
@@ -78,28 +75,6 @@ impl Session {
     pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
         self.check()?;
         (self.backend().session.run(work).await).map_err(database_error)
-    }
-
-    /// Runs a statement of the application. After one has reported lost state, all fail until
-    /// [`Session::mark_error_seen`].
-    pub(crate) async fn run_for_caller(&self, work: Work) -> Result<Reply, Error> {
-        if let Some(error) = self.unseen_loss().clone() {
-            return Err(database_error(error));
-        }
-        self.run(work).await.inspect_err(|error| {
-            let error = RingliteError::of(error).map(RingliteError::inner);
-            *self.unseen_loss() = error.filter(|error| reports_lost_state(error)).cloned();
-        })
-    }
-
-    pub(crate) fn mark_error_seen(&self) {
-        *self.unseen_loss() = None;
-    }
-
-    fn unseen_loss(&self) -> MutexGuard<'_, Option<ringlite_replica::Error>> {
-        self.unseen_loss
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn execute(&self, sql: &str) -> Result<(), Error> {
@@ -190,6 +165,11 @@ impl Session {
         let mut settings = self.backend().session.settings();
         settings.forget_transient();
         settings
+    }
+
+    /// Another session with the same PRAGMAs.
+    pub(crate) fn fork(&self) -> Self {
+        Self::new(self.backend().fork(self.settings(), |_| {}))
     }
 
     /// Continues in a new session with these PRAGMAs.

@@ -12,6 +12,5 @@ pub mod script;
 pub mod script_file;
 pub mod statement_text;
 pub mod table_change;
-pub mod temporary_tables;
 pub mod tokens;
 pub mod virtual_table;

@@ -113,6 +113,22 @@ pub fn inserts_rows(statement: &str) -> bool {
     is_one_of(keyword, &["INSERT", "REPLACE"]) || is_one_of(keyword, &["WITH"]) && has_into()
 }
 
+/// Whether one of these statements attaches a database, or creates a temporary object.
+pub fn may_create_private_state(sql: &str) -> bool {
+    /// The longest start is `CREATE VIRTUAL TABLE IF NOT EXISTS temp .`.
+    const TOKENS_MAX: usize = 8;
+    statement_starts(sql).any(|statement| {
+        let keyword = first_keyword(statement);
+        if !is_one_of(keyword, &["CREATE"]) {
+            return is_one_of(keyword, &["ATTACH"]);
+        }
+        let start = Vec::from_iter(tokens(statement).take(TOKENS_MAX));
+        let names_temp = |at: &[&str]| at[1] == "." && is_one_of(&unquoted(at[0]), &["temp"]);
+        (start.get(1)).is_some_and(|word| is_one_of(word, &["TEMP", "TEMPORARY"]))
+            || start.windows(2).any(names_temp)
+    })
+}
+
 /// Whether these statements may commit a transaction that has begun before them.
 pub fn commits_open_transaction(sql: &str) -> bool {
     let mut savepoints = 0_usize;

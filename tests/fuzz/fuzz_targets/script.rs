@@ -11,14 +11,7 @@ fuzz_target!(|bytes: &[u8]| {
     ringlite_syntax::nesting::Nesting::default().follow(&sql);
     for statement in ringlite_syntax::statement_text::statement_texts(&sql) {
         ringlite_syntax::statement_text::calls_function(statement, &["changes"]);
-        drop(ringlite_syntax::temporary_tables::Change::of(statement));
-        ringlite_syntax::temporary_tables::table_names(statement).for_each(drop);
-        drop(ringlite_syntax::temporary_tables::written_table(statement));
-        drop(ringlite_syntax::temporary_tables::alias_of(
-            "ATTACH", statement,
-        ));
-        ringlite_syntax::temporary_tables::creates_table_if_missing(statement);
-        ringlite_syntax::temporary_tables::may_drop_from("a", statement);
+        ringlite_syntax::statement_text::may_create_private_state(statement);
     }
     let statements = ringlite_syntax::statement_text::statement_texts(&sql);
     drop(ringlite_session::Rebuilds::new(statements));

@@ -10,7 +10,7 @@ use ringlite_raft::{Configuration, FormatLevel, HardState, LogIndex, MemberRole,
 use ringlite_replica::deltas::Bases;
 use ringlite_replica::member::Member;
 use ringlite_replica::request::{
-    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
+    Replied, Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
 };
 use ringlite_replica::{
     Config, DatabaseEffect, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead,
@@ -563,8 +563,9 @@ impl Node {
             Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames, now),
             Effect::Reply {
                 request,
-                reply,
-                transaction,
+                replied: Replied {
+                    reply, transaction, ..
+                },
             } => {
                 assert!(
                     process.pending.remove(&request),

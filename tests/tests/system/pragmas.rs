@@ -16,14 +16,14 @@ const ORPHAN: &str = "INSERT INTO c VALUES (9)";
 const LIKE: &str = "SELECT 'a' LIKE 'A'";
 
 /// Nodes in this process, with the database `app`.
-struct Cluster {
-    nodes: Vec<Node>,
-    addresses: Vec<String>,
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) addresses: Vec<String>,
     _directory: TempDir,
 }
 
 impl Cluster {
-    fn start(count: usize) -> Self {
+    pub(crate) fn start(count: usize) -> Self {
         Self::start_with(count, |builder| builder)
     }
 
@@ -46,12 +46,12 @@ impl Cluster {
         cluster
     }
 
-    fn handle(&self, place: usize) -> Database {
+    pub(crate) fn handle(&self, place: usize) -> Database {
         self.nodes[place].database("app").unwrap()
     }
 
     /// Makes a node the leader, and waits until all nodes know it.
-    fn elect(&self, place: usize) {
+    pub(crate) fn elect(&self, place: usize) {
         let id = place as u64 + 1;
         wait_until("the leader has changed", || {
             let leader = |node: &Node| Some(node.status()?.leader?.id.0);
@@ -168,50 +168,6 @@ fn the_shell_keeps_its_settings_at_the_next_leader() {
     writeln!(input, "{ORPHAN};").unwrap();
     drop(input);
     assert!(shell.wait().unwrap().success());
-}
-
-#[test]
-fn the_shell_never_stores_a_lost_rowid() {
-    let cluster = Cluster::start(3);
-    let database = cluster.handle(0);
-    let schema = "CREATE TABLE keyed (a PRIMARY KEY) WITHOUT ROWID; CREATE TABLE used (id)";
-    database.execute(schema, ()).unwrap();
-    let ignored = "INSERT OR IGNORE INTO p VALUES (1);";
-    for (round, (between, stored)) in (1_i64..).zip([
-        (ignored, 0),
-        ("INSERT INTO keyed VALUES (1);", 0),
-        (&format!("BEGIN; {ignored} {ignored}"), 0),
-        ("INSERT INTO p VALUES (50);", 50),
-    ]) {
-        cluster.elect(0);
-        let mut shell = Command::new(env!("CARGO_BIN_EXE_ringlite-under-test"));
-        shell.args(["shell", &cluster.addresses.join(","), "--db", "app"]);
-        let shell = shell.stdin(Stdio::piped()).stderr(Stdio::piped());
-        let mut shell = shell.spawn().unwrap();
-        let mut input = shell.stdin.take().unwrap();
-        writeln!(input, "INSERT INTO p VALUES ({round});").unwrap();
-        wait_until("the shell has written", || {
-            let rows = database.query("SELECT * FROM p WHERE id = ?", [round]);
-            rows.unwrap().first().map(drop).ok_or_else(String::new)
-        });
-        cluster.elect(1);
-        writeln!(
-            input,
-            "{between}\nINSERT INTO used VALUES (last_insert_rowid());"
-        )
-        .unwrap();
-        drop(input);
-        let message = String::from_utf8(shell.wait_with_output().unwrap().stderr).unwrap();
-        assert_eq!(
-            message.contains("was lost"),
-            stored == 0,
-            "{between}: {message}"
-        );
-        assert_eq!(
-            number(&database, "SELECT ifnull(sum(id), 0) FROM used"),
-            stored
-        );
-    }
 }
 
 #[test]

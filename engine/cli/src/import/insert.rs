@@ -80,7 +80,6 @@ pub(super) fn all(
     };
     writer.begin()?;
     let mut write = || {
-        writer.session.declare_writes(&writer.insert)?;
         if target.is_new() {
             writer.session.execute(&creation(&target.name, &columns))?;
         }

@@ -147,6 +147,7 @@ impl Shell {
                 style.separator = Some(words::unescaped(text));
             }
             ("timer", [switch]) => self.has_timer = Some(is_on(switch)?),
+            ("reset", []) => self.session.reset()?,
             ("output", [] | ["stdout"]) => self.out.set_stdout()?,
             ("output" | "once", [path]) if !path.starts_with('-') => {
                 let set = self.out.set_file(file_name(path)?, name == "once");

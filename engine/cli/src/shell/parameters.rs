@@ -74,7 +74,5 @@ pub(super) fn evaluated(session: &mut Session, value: &str) -> Result<Value, Com
         }
         Err(error) => return Err(error.into()),
     };
-    // Only afterwards, because the query may have replaced the connection.
-    session.declare_writes(&query)?;
     Ok(found.unwrap_or_else(|| Value::Text(value.to_owned())))
 }

@@ -138,7 +138,7 @@ impl Run<'_> {
         let shell = &*self.shell;
         let goes_with_others = matches!(first.as_str(), "INSERT" | "REPLACE")
             && shell.session.in_transaction()
-            && !shell.session.may_use_lost_rowid(sql)
+            && !shell.session.doubts_counts(sql)
             && shell.has_timer != Some(true)
             && !shell.out.is_redirected()
             && shell.parameters.is_empty()
@@ -191,8 +191,6 @@ impl Run<'_> {
                 true => merge_inserts(statements),
                 false => statements.collect(),
             };
-            let declared = self.shell.session.declare_writes(&all);
-            declared.map_err(|error| self.failure(*line, first, error))?;
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;
             let Err(error) = session.ask_until_stopped(|client| client.execute(&all, &[])) else {

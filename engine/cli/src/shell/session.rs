@@ -10,6 +10,7 @@ use std::{
 use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError};
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_replica::CODE_STATE_LOST;
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_session::{ClientSession, RequestFailure};
 use ringlite_syntax::statement_text::may_return_written;
@@ -258,7 +259,7 @@ impl Session {
     pub(crate) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
         match self.reads.clone() {
             Some((level, database)) => self.ask(|client| client.query_at(level, &database, sql)),
-            None => self.ask(|client| client.query(sql, &[])),
+            None => self.ask_with_text(sql, |client| client.query(sql, &[])),
         }
     }
 
@@ -267,23 +268,32 @@ impl Session {
         &mut self,
         question: impl Fn(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
-        match self.state.run(&mut self.client, "", &question) {
+        self.ask_with_text("", question)
+    }
+
+    fn ask_with_text<T>(
+        &mut self,
+        sql: &str,
+        question: impl Fn(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, StatementError> {
+        match self.state.run(&mut self.client, sql, &question) {
             Err(RequestFailure::NotExecuted(_)) => {
                 self.reconnect()?;
-                self.ask_once(question)
+                Ok(self.state.run(&mut self.client, sql, question)?)
             }
             answer => answer.map_err(StatementError::from),
         }
     }
 
-    /// See [`ClientSession::may_use_lost_rowid`].
-    pub(super) fn may_use_lost_rowid(&self, sql: &str) -> bool {
-        self.state.may_use_lost_rowid(sql)
+    /// See [`ClientSession::doubts_counts`].
+    pub(super) fn doubts_counts(&self, sql: &str) -> bool {
+        self.state.doubts_counts(sql)
     }
 
-    /// Fails if writes that are about to be sent need state of an earlier connection.
-    pub(crate) fn declare_writes(&mut self, sql: &str) -> Result<(), StatementError> {
-        Ok(self.state.declare_writes(&mut self.client, sql)?)
+    /// Starts a new session with the same PRAGMAs.
+    pub(super) fn reset(&mut self) -> Result<(), StatementError> {
+        self.state.reset(&mut self.client);
+        self.reconnect()
     }
 
     /// Asks something that is part of a transaction: if the session is lost, so is that.
@@ -310,7 +320,7 @@ impl Session {
 impl StatementError {
     /// Whether SQLite has refused a statement, and its transaction goes on.
     pub(crate) fn is_of_statement(&self) -> bool {
-        matches!(self, Self::Failed(error) if !is_interrupt(error))
+        matches!(self, Self::Failed(error) if !is_interrupt(error) && !is_loss(error))
     }
 }
 
@@ -332,6 +342,12 @@ fn advice_after_rollback(cause: &ClientError) -> &'static str {
         ClientError::Failure { code, .. } if code & 0xff == constraint => "",
         _ => ", start it again",
     }
+}
+
+/// Whether the statement has not run, because state of an earlier session is lost.
+fn is_loss(error: &ClientError) -> bool {
+    let codes = [rusqlite::ffi::SQLITE_ABORT, CODE_STATE_LOST].map(|code| code as u64);
+    matches!(error, ClientError::Failure { code, .. } if codes.contains(code))
 }
 
 fn is_interrupt(error: &ClientError) -> bool {

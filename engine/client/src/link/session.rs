@@ -121,6 +121,13 @@ impl LinkSession {
         self.state().has_state
     }
 
+    /// Replaces its setup statements, unless the first request has carried them.
+    pub fn update_setup(&self, setup: impl FnOnce() -> Vec<String>) {
+        if let Some(open) = &mut lock(&self.sending).open {
+            open.setup = setup();
+        }
+    }
+
     /// Queues a request. Without `work`, it only opens the session.
     ///
     /// # Errors
@@ -237,7 +244,7 @@ impl Forwarded {
         let decode = move || {
             let response = { chunks }.concat();
             let status = RunStatus::decode(&response)?;
-            Some((status, decode_reply(&response[RunStatus::BYTES..])?))
+            Some((status, decode_reply(&response[status.bytes()..])?))
         };
         let decoded = match bytes <= INLINE_BYTES_MAX {
             true => decode(),

@@ -7,13 +7,13 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::{
     Error, FormatLevels, Input, Replica, Result, Status,
-    request::{Request, RequestId, SessionId, SessionOptions},
+    request::{Replied, Request, RequestId, SessionId, SessionOptions},
 };
 
 use super::Shard;
 use super::backup::{Backup, PinRequest, PinnedShard};
 use super::long_work::LongWork;
-use super::pending_requests::{Replied, Requester};
+use super::pending_requests::Requester;
 use super::readers::ReadDatabase;
 use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::backup_head::BackupHead;
@@ -154,7 +154,7 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
                 ..
             }
             | ShardCommand::CatchUp { reply, .. } => {
-                drop(reply.send(Replied::failed(Error::NotLeader { leader: None })));
+                drop(reply.send(Replied::without_session(Err(Error::NotLeader { leader: None }))));
             }
             ShardCommand::Backup { chunks, .. } | ShardCommand::LocalBackup { chunks, .. } => {
                 drop(chunks.send(Err(Error::NotLeader { leader: None })));

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use ringlite_log::Manifest;
 use ringlite_raft::{Entry, IoId, LogIndex, NodeId};
-use ringlite_replica::request::{RequestId, TransactionState};
+use ringlite_replica::request::{Replied, RequestId};
 use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Input, Offer, SnapshotHead};
 use ringlite_runtime::executor;
 use ringlite_vfs::{CommitPoint, Database};
@@ -42,11 +42,7 @@ impl Shard {
             Effect::StopRun { session, reason } => self.sql.borrow().stop(session, reason),
             Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames),
             Effect::ReadBases(bases) => self.bases.read(&self.sql.borrow(), bases),
-            Effect::Reply {
-                request,
-                reply,
-                transaction,
-            } => self.deliver(request, reply, transaction),
+            Effect::Reply { request, replied } => self.deliver(request, replied),
             Effect::Send { to, message, .. } => self.peers.send(to, &message),
             Effect::Append {
                 io,
@@ -207,13 +203,13 @@ impl Shard {
         let pages = self.sql.borrow().pin_pages(database, at, applied);
         let digest = match pages.and_then(|pages| self.digests.start(pages)) {
             Ok(digest) => digest,
-            Err(error) => return self.deliver(request, Err(error), TransactionState::None),
+            Err(error) => return self.deliver(request, Replied::without_session(Err(error))),
         };
         let shard = Rc::clone(self);
         executor::spawn(async move {
             let is_awaited = || shard.is_awaited(request);
             let reply = digest.finish((&shard.replica, database), is_awaited).await;
-            shard.deliver(request, reply, TransactionState::None);
+            shard.deliver(request, Replied::without_session(reply));
         })
         .detach();
     }

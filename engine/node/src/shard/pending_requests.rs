@@ -9,7 +9,10 @@ use std::time::Instant;
 use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::{
     Error, ErrorKind, Input, Replica, Result,
-    request::{Reply, Request, RequestId, SessionId, SessionOptions, TransactionState},
+    request::{
+        Replied, Reply, Request, RequestId, SessionId, SessionOptions, SessionReport,
+        TransactionState,
+    },
 };
 
 use super::Shard;
@@ -51,34 +54,16 @@ pub(super) enum Waiter {
 
 impl Waiter {
     /// Returns whether the caller is still waiting.
-    fn deliver(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
+    fn deliver(self, replied: Replied) -> bool {
         match self {
             Self::Local(slot) => {
-                slot.reply.replace(Some(reply));
-                slot.transaction.set(transaction);
+                slot.reply.replace(Some(replied.reply));
+                slot.transaction.set(replied.transaction);
+                slot.report.set(replied.report);
                 slot.changed.raise();
                 true
             }
-            Self::Remote(requester) => requester.deliver(reply, transaction),
-        }
-    }
-}
-
-/// A reply for a caller on another thread.
-#[derive(Clone, Debug)]
-pub struct Replied {
-    /// The request's result.
-    pub reply: Result<Reply>,
-    /// The session's transaction after it.
-    pub transaction: TransactionState,
-}
-
-impl Replied {
-    /// The reply to a request that has no session.
-    pub fn failed(error: Error) -> Self {
-        Self {
-            reply: Err(error),
-            transaction: TransactionState::None,
+            Self::Remote(requester) => requester.deliver(replied),
         }
     }
 }
@@ -165,19 +150,18 @@ impl Requester {
         }
     }
 
-    fn deliver(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
+    fn deliver(self, reply: Replied) -> bool {
         // These errors end the session, and the caller needs to know what was open in it.
         let is_over = matches!(
-            reply,
+            reply.reply,
             Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
         );
         if let Some(session) = self.session.filter(|_| !is_over) {
-            let in_transaction = transaction != TransactionState::None;
+            let in_transaction = reply.transaction != TransactionState::None;
             session
                 .in_transaction
                 .store(in_transaction, Ordering::Relaxed);
         }
-        let reply = Replied { reply, transaction };
         if let Some(shared) = self.shared {
             shared.deliver(&reply);
         }
@@ -189,6 +173,7 @@ impl Requester {
 pub(super) struct ReplySlot {
     pub(super) reply: RefCell<Option<Result<Reply>>>,
     pub(super) transaction: Cell<TransactionState>,
+    report: Cell<Option<SessionReport>>,
     /// Whether the request waits for the write lock or runs on a worker.
     pub(super) is_slow: Cell<bool>,
     /// Raised when the reply arrives, or the request becomes slow.
@@ -202,6 +187,11 @@ impl Pending {
     /// The session's transaction, as the reply has reported it.
     pub fn transaction(&self) -> TransactionState {
         self.0.transaction.get()
+    }
+
+    /// The rest of the session's state after the reply.
+    pub(crate) fn report(&self) -> Option<SessionReport> {
+        self.0.report.get()
     }
 
     /// Waits for the reply. Returns `None` as soon as the request is known to be slow.
@@ -336,19 +326,14 @@ impl Shard {
     }
 
     /// Delivers a reply to its caller.
-    pub(super) fn deliver(
-        &self,
-        request: RequestId,
-        reply: Result<Reply>,
-        transaction: TransactionState,
-    ) {
+    pub(super) fn deliver(&self, request: RequestId, replied: Replied) {
         if ringlite_sql::memory::limit_bytes().is_some() {
             self.sql.borrow_mut().release_rows(request.session);
         }
         let Some(waiting) = self.waiters.borrow_mut().remove(&request) else {
             return;
         };
-        let reply = match reply {
+        let reply = match replied.reply {
             // The replica knows the leader's address from the log, which may be old.
             Err(Error::NotLeader { .. }) => Err(Error::NotLeader {
                 leader: self.leader(),
@@ -377,8 +362,8 @@ impl Shard {
             // The iteration that has committed a write may also have ended the leadership.
             (applied, false) => self.handle().positions.raise(applied.0),
         }
-        let is_received = waiting.waiter.deliver(reply, transaction);
-        if !is_received && transaction == TransactionState::Begun {
+        let is_received = waiting.waiter.deliver(Replied { reply, ..replied });
+        if !is_received && replied.transaction == TransactionState::Begun {
             self.step(Input::Abandoned { request });
         }
     }
@@ -409,12 +394,11 @@ impl Shard {
     pub(super) fn reject_all(&self) {
         let replies = self.driver.borrow_mut().stop();
         for (request, reply) in replies {
-            self.deliver(request, reply, TransactionState::None);
+            self.deliver(request, Replied::without_session(reply));
         }
         // These have not reached the replica, or have changed nothing.
         for (_, waiting) in self.waiters.borrow_mut().drain() {
-            let none = TransactionState::None;
-            waiting.waiter.deliver(Err(Error::Stopped), none);
+            (waiting.waiter).deliver(Replied::without_session(Err(Error::Stopped)));
         }
     }
 }

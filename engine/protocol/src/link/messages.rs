@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use ringlite_replica::Error;
 use ringlite_replica::request::{
-    Principal, Reply, RowLimit, Source, StatementId, TransactionState, Work, WriteTag,
+    Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
+    WriteTag,
 };
 
 use crate::body::{BodyReader, check_string, put_blob, put_u64};
+use crate::session_report::{self, REPORT_BYTES};
 use crate::{FRAME_HEADER_BYTES, FrameHeader, Response, WORD_BYTES, WireError, principal, tuple};
 
 /// What a request is, and for which session.
@@ -84,6 +86,8 @@ pub struct RunStatus {
     pub is_guarded: bool,
     /// A log index that includes all that the request has committed.
     pub index: u64,
+    /// Only if the flags of the session's [`Open`] have requested it.
+    pub report: Option<SessionReport>,
 }
 
 /// The start of a relayed HTTP request. Its headers name its user and its write id.
@@ -309,7 +313,9 @@ fn read_source(reader: &mut BodyReader<'_>) -> Result<Source, WireError> {
 
 impl RunStatus {
     /// Its encoded length.
-    pub const BYTES: usize = 2 * WORD_BYTES;
+    pub fn bytes(&self) -> usize {
+        2 * WORD_BYTES + self.report.map_or(0, |_| REPORT_BYTES)
+    }
 
     /// Starts a response.
     pub fn encode(self) -> Vec<u8> {
@@ -324,11 +330,24 @@ impl RunStatus {
             self.has_open_failed,
             self.has_ended,
             self.is_guarded,
+            self.report.is_some(),
         ]
         .map(u8::from);
         let mut out = Vec::with_capacity(128);
-        out.extend([transaction, flags[0], flags[1], flags[2], flags[3], 0, 0, 0]);
+        out.extend([
+            transaction,
+            flags[0],
+            flags[1],
+            flags[2],
+            flags[3],
+            flags[4],
+            0,
+            0,
+        ]);
         put_u64(&mut out, self.index);
+        if let Some(report) = self.report {
+            session_report::put(report, &mut out);
+        }
         out
     }
 
@@ -341,6 +360,7 @@ impl RunStatus {
                 has_open_failed,
                 has_ended,
                 is_guarded,
+                has_report,
                 ..,
             ],
             rest,
@@ -357,6 +377,7 @@ impl RunStatus {
             has_ended: has_ended != 0,
             is_guarded: is_guarded != 0,
             index: u64::from_le_bytes(*rest.first_chunk()?),
+            report: session_report::read(&rest[WORD_BYTES..]).filter(|_| has_report != 0),
         })
     }
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use ringlite_replica::Error;
 use ringlite_replica::request::{
-    Principal, Reply, RowLimit, Source, StatementId, TransactionState, Work,
+    Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
 };
 use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 
@@ -318,6 +318,7 @@ proptest! {
             has_ended: number % 2 == 0,
             is_guarded: number % 3 == 0,
             index: number,
+            report: flag.then_some(SessionReport { serial: number >> 8, ..Default::default() }),
         };
         prop_assert_eq!(RunStatus::decode(&status.encode()), Some(status));
         let headers = vec![(text.clone(), text.clone().into_bytes())];

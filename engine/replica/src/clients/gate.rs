@@ -21,7 +21,9 @@ use super::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::{Catalogue, SnapshotContent};
 use crate::positions::Positions;
-use crate::request::{Reply, RequestId, SessionId, StatementResult, TransactionState, Until};
+use crate::request::{
+    Replied, Reply, RequestId, SessionId, SessionReport, StatementResult, TransactionState, Until,
+};
 use crate::speculation::Speculation;
 use crate::{DatabaseId, Effect, Error};
 
@@ -47,6 +49,8 @@ struct Held {
     confirms: Option<RequestId>,
     /// The session's transaction when the reply was made.
     transaction: TransactionState,
+    /// The rest of its state at that time. Later runs may never commit.
+    report: Option<SessionReport>,
 }
 
 /// The result of a run, as it reaches the gate.
@@ -179,10 +183,10 @@ impl Clients {
             Until::AllOfTheLog => (context.raft.last(), true),
             Until::Committed(index) => (index, false),
         };
-        let mut transaction = TransactionState::None;
+        let (mut transaction, mut report) = (TransactionState::None, None);
         if let Some(session) = self.sessions.get_mut(&request.session) {
             session.held += 1;
-            transaction = session.transaction_after(request);
+            (transaction, report) = (session.transaction_after(request), Some(session.report));
             if session.unpark(request) {
                 self.freed.push_back(request.session);
             }
@@ -192,6 +196,7 @@ impl Clients {
             reply,
             confirms: None,
             transaction,
+            report,
         };
         self.hold(context, held, index, needs_confirmation);
     }
@@ -241,6 +246,7 @@ impl Clients {
                 reply,
                 confirms: session.snapshot_begun_by(),
                 transaction: session.transaction_after(request),
+                report: Some(session.report),
             },
             positions,
             ahead,
@@ -510,8 +516,11 @@ impl Clients {
         };
         context.effects.push_back(Effect::Reply {
             request: held.request,
-            reply: held.reply,
-            transaction,
+            replied: Replied {
+                reply: held.reply,
+                transaction,
+                report: held.report,
+            },
         });
     }
 }

@@ -47,7 +47,7 @@ impl Clients {
         work: Work,
     ) {
         let now = context.now;
-        let Some(work) = self.wait_for_session(context, id, work) else {
+        let Some(work) = self.wait_for_session(context, id, work.or_resume()) else {
             return;
         };
         let Some(session) = self.sessions.get_mut(&id.session) else {

@@ -9,7 +9,8 @@ use super::termination::Termination;
 use super::transaction_end::Phase;
 use crate::DatabaseId;
 use crate::request::{
-    ConnectionState, RequestId, SessionOptions, Source, StatementId, TransactionState, Work,
+    ConnectionState, RequestId, SessionOptions, SessionReport, Source, StatementId,
+    TransactionState, Work,
 };
 
 /// The work that a session runs, or is about to run.
@@ -17,6 +18,8 @@ use crate::request::{
 pub(super) struct Run {
     /// Whether it opens the connection to the database.
     pub(super) connects: bool,
+    /// Whether it ends the session's setup.
+    resumes: bool,
     /// Whether it may be more than one statement.
     is_script: bool,
     /// The SELECT that it prepares.
@@ -31,6 +34,7 @@ impl Run {
     fn of(work: &Work) -> Self {
         Self {
             connects: matches!(work, Work::Connect { .. }),
+            resumes: matches!(work, Work::Resume(_)),
             is_script: may_be_script(work.unrecorded()),
             is_borrowed: matches!(work, Work::Borrow),
             prepares: match work {
@@ -108,7 +112,10 @@ pub(super) struct Session {
     pub(super) options: SessionOptions,
     /// Its own database, and those that it has attached.
     pub(super) databases: Vec<DatabaseId>,
+    /// Those that its setup has attached. Its client attaches them to the next session too.
+    attached_by_setup: Vec<DatabaseId>,
     pub(super) connection_state: ConnectionState,
+    pub(super) report: SessionReport,
     pub(super) transaction: Option<Transaction>,
     /// The number of its replies that wait at the gate.
     pub(super) held: u32,
@@ -138,7 +145,9 @@ impl Session {
         Self {
             options,
             databases: vec![database],
+            attached_by_setup: Vec::new(),
             connection_state: ConnectionState::default(),
+            report: SessionReport::default(),
             transaction: None,
             held: 0,
             last_active_tick: now,
@@ -275,6 +284,7 @@ impl Session {
     ) -> Ended {
         let run = self.run.take().unwrap_or_default();
         let continues = connection_state.in_transaction && !connection_state.was_outside;
+        self.update_report(&connection_state, run.resumes, continues);
         let writes = connection_state.has_write_lock || has_committed;
         let mut before = self.transaction;
         let mut observation = None;
@@ -314,6 +324,29 @@ impl Session {
         };
         self.connection_state = connection_state;
         ended
+    }
+
+    /// `continues`: the whole run was within a transaction that is still open.
+    fn update_report(&mut self, state: &ConnectionState, resumes: bool, continues: bool) {
+        let Some(counts) = state.counts else { return };
+        match resumes {
+            true => self.attached_by_setup.clone_from(&state.attached),
+            false => (self.attached_by_setup).retain(|id| state.attached.contains(id)),
+        }
+        let has_now =
+            state.has_temporary_objects || state.attached.len() > self.attached_by_setup.len();
+        let had = self.report.has_private_state;
+        self.report = SessionReport {
+            serial: self.report.serial + 1,
+            counts,
+            has_private_state: match state.in_transaction {
+                true if continues && self.transaction.is_some() => had,
+                // A script may have created or dropped it before its BEGIN, or after that.
+                true => had || has_now,
+                false => has_now,
+            },
+            commits_private_state: has_now,
+        };
     }
 
     /// Whether this request has begun the open transaction, or may still begin one.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{Reply, Source, TransactionState, Work, WriteTag};
+use ringlite_replica::request::{Reply, SessionReport, Source, TransactionState, Work, WriteTag};
 use ringlite_replica::writes::WriteIds;
 use ringlite_replica::{Error, Result};
 use ringlite_sql::settings::Setting;
@@ -11,8 +11,8 @@ use rusqlite::ffi;
 
 use super::destination::Destination;
 use super::failure::Attempted;
-use super::private_state::Part;
 use super::retry::{LEADER_TIMEOUT, Retry, WriteId};
+use super::session_state::PRIVATE_STATE_QUERY;
 use super::settings::Probe;
 use super::transaction::{Member, Traits, Transaction};
 
@@ -69,6 +69,8 @@ pub enum Delivery {
         transaction: Option<TransactionState>,
         /// Whether the leader understands marked requests. Version 0.3.0 and earlier ones do not.
         is_guarded: bool,
+        /// The rest of the session's state. Version 0.4.0 does not report it.
+        report: Option<SessionReport>,
     },
     /// It has not run, and its session is over.
     Unsent,
@@ -88,6 +90,7 @@ impl Delivery {
             reply: Err(error),
             transaction: None,
             is_guarded: false,
+            report: None,
         }
     }
 
@@ -96,6 +99,7 @@ impl Delivery {
         reply: Result<Reply>,
         transaction: Option<TransactionState>,
         is_guarded: bool,
+        report: Option<SessionReport>,
     ) -> Self {
         match reply {
             Err(Error::OutcomeUnknown) => Self::Lost { has_id: true },
@@ -104,6 +108,7 @@ impl Delivery {
                 reply,
                 transaction,
                 is_guarded,
+                report,
             },
         }
     }
@@ -117,6 +122,8 @@ pub(super) enum Stage {
     Attempting,
     /// It waits to learn whether its transaction is still open.
     Checking,
+    /// It waits to learn whether its session has the counts that it reads.
+    CheckingCounts,
     /// It has a result, which its caller has not seen.
     Concluding(Conclusion),
 }
@@ -128,7 +135,7 @@ pub(super) struct Conclusion {
     pub(super) state: Option<TransactionState>,
     /// The transaction that the reply's session would have.
     pub(super) transaction: Option<Transaction>,
-    /// The queries that keep the session's PRAGMAs and their record equal, from last to first.
+    /// The queries that keep the session's state and its record equal, from last to first.
     pub(super) follow_ups: Vec<FollowUp>,
 }
 
@@ -136,6 +143,7 @@ pub(super) struct Conclusion {
 pub(super) enum FollowUp {
     Probe(Probe),
     Replay(Setting),
+    PrivateState,
 }
 
 /// One statement or script, from its first attempt to its result.
@@ -158,8 +166,12 @@ pub struct Call {
     pub(super) has_connected: bool,
     pub(super) must_pause: bool,
     pub(super) waits_since: Option<Instant>,
-    /// The state of an earlier session that it needs.
-    pub(super) lost_state: Option<Part>,
+    /// Whether an attempt is in flight.
+    pub(super) is_in_flight: bool,
+    /// The session whose counts have been checked for it.
+    pub(super) counts_checked_in: Option<Destination>,
+    /// Whether an attempt without a reply may have left private state in its session.
+    pub(super) may_hide_private_state: bool,
     has_failed_before: bool,
     /// Its result if no attempt has committed, once it may not run again.
     instead_of_rerun: Option<Error>,
@@ -191,7 +203,9 @@ impl Call {
             has_connected: false,
             must_pause: false,
             waits_since: None,
-            lost_state: None,
+            is_in_flight: false,
+            counts_checked_in: None,
+            may_hide_private_state: false,
             has_failed_before: false,
             instead_of_rerun: None,
         }
@@ -252,6 +266,7 @@ impl Call {
         let sql = match conclusion.follow_ups.last()? {
             FollowUp::Probe(probe) => probe.sql.clone(),
             FollowUp::Replay(setting) => setting.statement(),
+            FollowUp::PrivateState => PRIVATE_STATE_QUERY.to_owned(),
         };
         let (to, query) = (
             conclusion.transaction?.session,

@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use ringlite_replica::request::SessionReport;
 use ringlite_replica::request::TransactionState::{self as State, Begun, Open};
 use ringlite_replica::writes::WriteIds;
 
 use super::*;
+
+mod session_state;
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 const OLD: Destination = Destination::Remote(1);
@@ -15,7 +18,7 @@ const NEW: Destination = Destination::Remote(2);
 struct Reachable(Destination);
 
 impl Environment for Reachable {
-    fn session(&mut self, _: &Settings) -> Option<Destination> {
+    fn session(&mut self, _: &Carryover) -> Option<Destination> {
         Some(self.0)
     }
 
@@ -29,6 +32,8 @@ struct Client {
     reachable: Reachable,
     is_guarded: bool,
     ids: WriteIds,
+    /// That of the next reply.
+    report: Option<SessionReport>,
 }
 
 impl Client {
@@ -38,6 +43,7 @@ impl Client {
             reachable: Reachable(OLD),
             is_guarded,
             ids: WriteIds::new(0),
+            report: None,
         }
     }
 
@@ -74,7 +80,7 @@ impl Client {
     }
 
     fn reply(&mut self, call: &mut Call, reply: Result<Reply>, state: State) {
-        let delivery = Delivery::of_reply(reply, Some(state), self.is_guarded);
+        let delivery = Delivery::of_reply(reply, Some(state), self.is_guarded, self.report);
         self.machine.delivered(call, self.reachable.0, delivery);
     }
 
@@ -139,23 +145,6 @@ fn an_older_leader_gets_one_call_at_a_time_and_a_check_after_a_dropped_one() {
     assert!(client.send(&mut next).instead.is_some());
     client.reply(&mut next, Ok(Reply::Done), State::None);
     assert_eq!(client.result(&mut next), Err(Error::rolled_back_earlier()));
-}
-
-#[test]
-fn the_retry_of_a_lost_transaction_creates_its_temporary_table_again() {
-    let create = "CREATE TEMP TABLE IF NOT EXISTS s (a)";
-    for last in [INSERT, "COMMIT"] {
-        let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
-        client.run(create, Ok(Reply::Done), Open).unwrap();
-        let (mut call, _) = client.start(last);
-        client.lose_link(&mut call);
-        if last == "COMMIT" {
-            client.send(&mut call);
-            client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
-        }
-        client.result(&mut call).unwrap_err();
-        client.start(create);
-    }
 }
 
 #[test]
@@ -261,7 +250,7 @@ fn the_failure_of_a_blocking_begin_does_not_concern_other_threads() {
 
 #[test]
 fn the_end_of_a_dropped_query_does_not_count_as_seeing_a_loss() {
-    let ended = Delivery::of_reply(Ok(Reply::Done), Some(State::None), true);
+    let ended = Delivery::of_reply(Ok(Reply::Done), Some(State::None), true, None);
     for delivery in [ended, Delivery::Unsent] {
         let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
         let mut end = Call::new(&Work::Interrupt, false);
@@ -304,37 +293,6 @@ fn an_interrupted_write_is_not_run_again() {
 }
 
 #[test]
-fn a_write_to_a_temporary_table_is_not_run_in_another_session() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
-    (client.run("CREATE TEMP TABLE T (a)", Ok(Reply::Done), State::None)).unwrap();
-    let [(mut call, _), (mut other, _)] = [INSERT, "DELETE FROM u"].map(|sql| client.start(sql));
-    client.lose_link(&mut call);
-    client.lose_link(&mut other);
-    for (call, attempt) in [(&mut call, "ResumeOnly"), (&mut other, "Retry")] {
-        let dispatch = client.send(call);
-        let tag = format!("{:?}", call.tag(&dispatch, None));
-        assert!(tag.contains(attempt), "{tag}");
-    }
-    client.reply(&mut call, Ok(Reply::NotCommitted), State::None);
-    let error = client.result(&mut call).unwrap_err();
-    assert!(error.to_string().contains("no such table: t:"), "{error}");
-}
-
-#[test]
-fn a_lost_temporary_table_is_reported_after_a_write_to_it_has_committed() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
-    (client.run("CREATE TEMP TABLE t (a)", Ok(Reply::Done), State::None)).unwrap();
-    let (mut call, _) = client.start(INSERT);
-    client.lose_link(&mut call);
-    client.send(&mut call);
-    client.reply(&mut call, Ok(Reply::Done), State::None);
-    client.result(&mut call).unwrap();
-    let mut next = client.issue(INSERT);
-    client.result(&mut next).unwrap_err();
-    client.run(INSERT, Ok(Reply::Done), State::None).unwrap();
-}
-
-#[test]
 fn no_later_error_denies_a_commit_whose_outcome_is_unknown() {
     let mut client = Client::in_transaction(AfterLoss::FailUntilEnd, false);
     let (mut release, _) = client.start("RELEASE s");
@@ -342,16 +300,6 @@ fn no_later_error_denies_a_commit_whose_outcome_is_unknown() {
     assert_eq!(client.result(&mut release), Err(Error::OutcomeUnknown));
     let mut undo = client.issue("ROLLBACK TO s");
     assert_eq!(client.result(&mut undo), Err(Error::OutcomeUnknown));
-}
-
-#[test]
-fn a_temporary_table_that_was_lost_between_two_calls_is_reported() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
-    (client.run("CREATE TEMP TABLE t (a)", Ok(Reply::Done), State::None)).unwrap();
-    client.reachable.0 = NEW;
-    let mut call = client.issue(INSERT);
-    let error = client.result(&mut call).unwrap_err();
-    assert!(error.to_string().contains("no such table: t:"), "{error}");
 }
 
 #[test]
@@ -373,7 +321,8 @@ fn the_machine_has_no_clock_lock_or_future() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/machine");
     let files = std::fs::read_dir(&root)
         .unwrap()
-        .map(|it| it.unwrap().path());
+        .map(|it| it.unwrap().path())
+        .filter(|path| path.is_file());
     for path in files.chain([root.with_extension("rs")]) {
         let text = std::fs::read_to_string(&path).unwrap();
         let code = text.split("mod tests {").next().unwrap();

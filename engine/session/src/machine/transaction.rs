@@ -3,7 +3,7 @@
 use ringlite_replica::request::Work;
 use ringlite_syntax::statement_text::{
     commits_open_transaction, controls_transaction, ends_transaction, first_keyword, is_script,
-    is_single_read, may_commit, may_leave_transaction_open,
+    is_single_read, may_commit, may_create_private_state, may_leave_transaction_open,
 };
 use ringlite_syntax::tokens::is_one_of;
 
@@ -63,8 +63,10 @@ pub(super) struct Traits {
     pub(super) only_ends: bool,
     /// Whether it may commit a transaction that an earlier call has begun.
     pub(super) commits: bool,
-    /// Whether it may create, rename or drop a table, undo that, or change the attached databases.
+    /// Whether it may create or drop an object, or change the attached databases.
     pub(super) may_change_schema: bool,
+    /// Whether it creates a temporary object, or attaches a database.
+    pub(super) creates_private: bool,
     pub(super) is_script: bool,
     pub(super) is_query: bool,
     pub(super) is_read: bool,
@@ -81,6 +83,8 @@ impl Traits {
         let begins = controls && may_leave_transaction_open(sql);
         let ends = controls && !begins && ends_transaction(sql);
         let is_query = matches!(work, Work::Query { .. });
+        let may_change_schema =
+            is_script || is_one_of(first_keyword(sql), &["CREATE", "DROP", "ATTACH", "DETACH"]);
         Self {
             may_autocommit: may_commit(sql, false),
             may_commit_transaction: controls && may_commit(sql, true),
@@ -88,11 +92,8 @@ impl Traits {
             ends,
             only_ends: ends && !is_script,
             commits: controls && commits_open_transaction(sql),
-            may_change_schema: is_script
-                || is_one_of(
-                    first_keyword(sql),
-                    &["CREATE", "ALTER", "DROP", "ROLLBACK", "ATTACH", "DETACH"],
-                ),
+            may_change_schema,
+            creates_private: may_change_schema && may_create_private_state(sql),
             is_script,
             is_query,
             is_read: is_query && is_single_read(sql),

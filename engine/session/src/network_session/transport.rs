@@ -7,10 +7,9 @@ use ringlite_protocol::Trailer;
 use ringlite_protocol::position::Position;
 use ringlite_raft::LogIndex;
 use ringlite_replica::Error;
-use ringlite_replica::request::SessionOptions;
+use ringlite_replica::request::{SessionCounts, SessionOptions};
 use ringlite_replica::writes::WriteIds;
 use ringlite_sql::is_cancelled;
-use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::is_single_select;
 use rusqlite::ffi;
 
@@ -18,7 +17,7 @@ use super::idle;
 use super::socket::{ProcessIds, Socket, SocketInterrupter, open_failure};
 use super::target::Target;
 use crate::calls::{Outgoing, Transport};
-use crate::machine::{Attempted, Delivery, Destination, Environment, Failure};
+use crate::machine::{Attempted, Carryover, Delivery, Destination, Environment, Failure};
 use crate::scope::{Scope, sql_of};
 use crate::wire_session::{rolled_back, set_up};
 
@@ -75,7 +74,7 @@ impl OverSocket {
     }
 
     /// Takes an idle connection, or opens one.
-    pub(super) fn open(&mut self, settings: &Settings) -> Attempted<()> {
+    pub(super) fn open(&mut self, carryover: &Carryover) -> Attempted<()> {
         self.disconnect();
         let take = || idle::take(&self.target, self.scope.options);
         let idle = (self.login != Login::Doubtful).then(take).flatten();
@@ -85,8 +84,9 @@ impl OverSocket {
             Some(socket) => socket,
             None => Socket::dial(&self.target, self.scope.options, self.is_new)?,
         };
+        socket.has_counts = carryover.counts != SessionCounts::default();
         let client = &mut socket.connection.client;
-        let restored = set_up(client, &self.scope.setup(settings));
+        let restored = set_up(client, &self.scope.setup(carryover));
         restored.map_err(|error| open_failure(client, error))?;
         self.write_ids.take_if(|ids| ids.is_inherited());
         socket.write_ids = self.write_ids.get_or_insert(socket.write_ids).clone();
@@ -99,7 +99,7 @@ impl OverSocket {
         Ok(())
     }
 
-    fn disconnect(&mut self) -> Option<Socket> {
+    pub(super) fn disconnect(&mut self) -> Option<Socket> {
         self.interrupter.set(None);
         self.socket.take()
     }
@@ -168,7 +168,7 @@ fn inherited_transaction() -> Delivery {
 }
 
 impl Environment for OverSocket {
-    fn session(&mut self, _: &Settings) -> Option<Destination> {
+    fn session(&mut self, _: &Carryover) -> Option<Destination> {
         let is_usable = (self.socket.as_ref()).is_some_and(|socket| !socket.is_inherited());
         is_usable.then_some(Destination::Remote(self.generation))
     }
@@ -184,14 +184,14 @@ impl Transport for OverSocket {
         socket.log.map(|_| &socket.write_ids.ids)
     }
 
-    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+    async fn connect(&mut self, carryover: &Carryover) -> Attempted<()> {
         let check_signals = || match is_cancelled() {
             true => Err(Failure::OpenFailed(Error::interrupted())),
             false => Ok(()),
         };
         // A signal may have come while the connection broke, and may come during the wait.
         check_signals()?;
-        self.open(settings)?;
+        self.open(carryover)?;
         check_signals()
     }
 

@@ -13,7 +13,7 @@ use ringlite_sql::settings::Settings;
 
 use super::pool::Pool;
 use crate::calls::Outgoing;
-use crate::machine::{Attempted, Delivery, Failure};
+use crate::machine::{Attempted, Carryover, Delivery, Failure};
 use crate::scope::{Scope, is_read};
 use crate::shard_client::ShardClient;
 use crate::wire_session::{PooledConnection, WireSession, set_up};
@@ -214,7 +214,7 @@ impl PooledSession {
             state: WireSession::new(self.scope.options.is_transaction),
             begun_by: None,
         };
-        let setup = self.scope.setup(&lock(&self.settings));
+        let setup = self.scope.setup(&Carryover::of(*lock(&self.settings)));
         let client = self.connect(&mut open)?;
         let (options, database) = (self.scope.options, &self.scope.database);
         let opened = client.uninterrupted(|client| client.open_for(options, database, create));

@@ -5,15 +5,15 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::pending_requests::Replied;
-use ringlite_replica::request::{Request, RequestId, Work};
+use ringlite_replica::request::{Replied, Request, RequestId, Work};
 use ringlite_replica::writes::WriteIds;
 use ringlite_replica::{Error, Result};
-use ringlite_sql::settings::Settings;
 
 use super::Session;
 use crate::calls::{Outgoing, Transport};
-use crate::machine::{Attempted, Delivery, Destination, Environment, Failure, Leadership};
+use crate::machine::{
+    Attempted, Carryover, Delivery, Destination, Environment, Failure, Leadership,
+};
 use crate::scope::is_read;
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;
@@ -53,10 +53,10 @@ pub(crate) struct ViaNode<'a> {
 }
 
 impl Environment for ViaNode<'_> {
-    fn session(&mut self, settings: &Settings) -> Option<Destination> {
+    fn session(&mut self, carryover: &Carryover) -> Option<Destination> {
         match self.session.is_local() {
             true => self.session.local_state.read().destination(),
-            false => self.session.remote.session(settings),
+            false => self.session.remote.session(carryover),
         }
     }
 
@@ -74,11 +74,11 @@ impl Transport for ViaNode<'_> {
         self.session.shard().write_ids()
     }
 
-    async fn connect(&mut self, settings: &Settings) -> Attempted<()> {
+    async fn connect(&mut self, carryover: &Carryover) -> Attempted<()> {
         if !self.session.is_local() {
             return Err(Failure::NotExecuted);
         }
-        let opened = self.session.open_locally(false, settings).await;
+        let opened = self.session.open_locally(false, carryover).await;
         opened.map_err(Failure::of_open)
     }
 
@@ -105,7 +105,7 @@ impl Session {
     }
 
     /// Opens the session on this node's shard, unless another call has done so.
-    pub(super) async fn open_locally(&self, create: bool, settings: &Settings) -> Result<()> {
+    pub(super) async fn open_locally(&self, create: bool, carryover: &Carryover) -> Result<()> {
         let (opened, setup, session) = {
             let mut opening = self.local_state.write();
             if std::mem::replace(&mut opening.is_open, true) {
@@ -114,7 +114,7 @@ impl Session {
             opening.generation += 1;
             let opened = self.local.open(self.database(), create);
             let run = |sql: String| self.local.send(Request::Sql(Work::query(&sql, Vec::new())));
-            let setup = Vec::from_iter(self.scope.setup(settings).into_iter().map(run));
+            let setup = Vec::from_iter(self.scope.setup(carryover).into_iter().map(run));
             (opened, setup, Destination::Local(opening.generation))
         };
         match opened.wait().await {
@@ -127,6 +127,14 @@ impl Session {
             (reply.wait().await).inspect_err(|_| self.forget_local(session, true))?;
         }
         Ok(())
+    }
+
+    /// Ends the session on this node's shard, if it is open.
+    pub(super) fn close_locally(&self) {
+        let mut opening = self.local_state.write();
+        opening.is_open = false;
+        (self.local.notes.in_transaction).store(false, Ordering::Relaxed);
+        self.local.close();
     }
 
     /// Makes the next call open the session again. `closes`: the shard must not keep it.
@@ -152,12 +160,16 @@ impl Session {
             let request = Request::run(request.work.clone(), request.tag, dispatch.is_marked);
             (guard, self.local.send_tracked(id, request))
         };
-        let Replied { reply, transaction } = pending.wait_with_state().await;
+        let Replied {
+            reply,
+            transaction,
+            report,
+        } = pending.wait_with_state().await;
         guard.disarm();
         let delivery = match reply {
             // This node will not find another leader.
             Err(error @ (Error::Stopped | Error::Removed)) => Delivery::rejected(error),
-            reply => Delivery::of_reply(reply, Some(transaction), true),
+            reply => Delivery::of_reply(reply, Some(transaction), true, report),
         };
         if !matches!(delivery, Delivery::Replied { .. }) {
             self.forget_local(dispatch.to, dispatch.in_transaction);

@@ -14,8 +14,8 @@ use ringlite_vfs::{CommitPoint, Page, PageSize, Reach, VfsOptions};
 use ringlite_replica::deltas::{Bases, Reader};
 use ringlite_replica::driver::{STAGE_TIME_MAX_US, Step};
 use ringlite_replica::request::{
-    ConnectionState, MayWrite, Outcome, Ran, Reply, Request, RequestId, RowLimit, SessionId,
-    SessionOptions, Source, TransactionState, Work,
+    ConnectionState, MayWrite, Outcome, Ran, Replied, Reply, Request, RequestId, RowLimit,
+    SessionId, SessionOptions, Source, TransactionState, Work,
 };
 use ringlite_replica::{
     Config, DatabaseFile, DatabaseId, Driver, Effect, Error, Input, NodeAddress, Replica, Result,
@@ -238,8 +238,9 @@ impl TestNode {
             Effect::StopRun { session, reason } => self.sql.stop(session, reason),
             Effect::Reply {
                 request,
-                reply,
-                transaction,
+                replied: Replied {
+                    reply, transaction, ..
+                },
             } => {
                 self.transactions.insert(request, transaction);
                 let before = self.replies.insert(request, reply);

@@ -7,13 +7,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringlite_replica::CODE_STATE_LOST;
 use ringlite_replica::rows::Value;
 use ringlite_session::RecordedSettings;
 use ringlite_sql::settings::Settings;
 use sqlx_core::Error;
 
 use super::waiting::{PAUSE, Waiting, aborted};
-use crate::error::is_retryable;
+use crate::error::{RingliteError, is_retryable};
 use crate::session::Session;
 
 const VIEW: &str = "_sqlx_migration_lock";
@@ -217,7 +218,9 @@ impl Lock {
                 return;
             };
             self.session.abort().await;
-            if !is_retryable(&error) {
+            if RingliteError::of(&error).is_some_and(|it| it.inner().code() == CODE_STATE_LOST) {
+                self.session = Arc::new(self.session.fork());
+            } else if !is_retryable(&error) {
                 return;
             }
         }

@@ -105,7 +105,7 @@ impl Caller {
     /// One unit of time.
     pub(super) fn step(&mut self, world: &mut World) {
         while let Some((request, reply, transaction)) = self.replies.receive(world.now) {
-            let delivery = Delivery::of_reply(reply, Some(transaction), self.is_guarded);
+            let delivery = Delivery::of_reply(reply, Some(transaction), self.is_guarded, None);
             self.deliver(request, delivery, world);
         }
         let is_silent = |future: &Future| match future.state {

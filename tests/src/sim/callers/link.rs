@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ringlite::internals::machine::{Destination, Environment, Settings};
+use ringlite::internals::machine::{Carryover, Destination, Environment};
 use ringlite_replica::Input;
 use ringlite_replica::request::{RequestId, SessionId};
 
@@ -83,7 +83,7 @@ pub(super) struct Surroundings {
 }
 
 impl Environment for Surroundings {
-    fn session(&mut self, _: &Settings) -> Option<Destination> {
+    fn session(&mut self, _: &Carryover) -> Option<Destination> {
         self.session
     }
 

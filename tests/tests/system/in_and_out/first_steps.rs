@@ -88,7 +88,8 @@ fn a_file_is_not_loaded_into_a_permanent_table_in_place_of_a_lost_temporary_one(
         nodes.restart(0);
         shell.enter("SELECT 1;");
         let printed = shell.enter(load);
-        assert!(printed.contains("no such table: t"), "{printed}");
+        assert!(printed.contains(".reset"), "{printed}");
+        shell.enter(".reset");
         assert!(shell.enter("SELECT * FROM main.t;").contains("0 rows"));
     }
 }

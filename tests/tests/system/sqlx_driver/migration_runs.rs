@@ -136,6 +136,26 @@ fn a_stalled_run_loses_its_lock_and_commits_nothing_more() {
 }
 
 #[test]
+fn a_run_that_loses_a_temporary_table_fails_and_releases_its_lock() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    block_on(async {
+        let pool = single(&format!("ringlite://{}/app", nodes.nodes[0].address)).await;
+        let migrator = migrator(&["CREATE TEMP TABLE t (n)", TABLES]);
+        let (steps, table) = (Vec::from_iter(migrator.iter()), "_sqlx_migrations");
+        let mut connection = pool.acquire().await.unwrap();
+        connection.lock().await.unwrap();
+        connection.ensure_migrations_table(table).await.unwrap();
+        connection.apply(table, steps[0]).await.unwrap();
+        nodes.kill(0);
+        nodes.restart(0);
+        connection.apply(table, steps[1]).await.unwrap_err();
+        drop(connection);
+        assert_eq!(count(&pool, LOCKS).await, 0);
+    });
+}
+
+#[test]
 fn a_run_that_takes_over_gets_the_pragmas_of_earlier_steps() {
     block_on(async {
         let options = RingliteConnectOptions::new().foreign_keys(true);

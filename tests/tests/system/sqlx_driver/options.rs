@@ -168,7 +168,7 @@ fn a_pool_replaces_a_connection_that_has_lost_its_session() {
         held.ping().await.unwrap();
         nodes.kill(0);
         nodes.restart(0);
-        held.execute("SELECT 1").await.unwrap();
+        held.execute("SELECT 1").await.unwrap_err();
         held.ping().await.unwrap_err();
         assert_eq!(numbers(&pool).await, [1]);
     });

@@ -122,14 +122,12 @@ fn a_lost_temporary_table_that_only_a_dropped_write_has_met_is_reported_to_the_n
         let mut connection = pool.acquire().await.unwrap();
         connection.execute("CREATE TEMP TABLE t (n)").await.unwrap();
         nodes.kill(0);
-        let dropped = abandon_after(1, insert(&mut connection, 1)).await;
+        abandon_after(1, insert(&mut connection, 1)).await;
         nodes.restart(0);
-        if dropped.is_none() {
-            let error = insert(&mut connection, 2).await.unwrap_err();
-            assert!(error.to_string().contains("was lost"), "{error}");
-        }
-        insert(&mut connection, 3).await.unwrap();
+        let error = insert(&mut connection, 2).await.unwrap_err();
+        assert!(error.to_string().contains("were lost"), "{error}");
         drop(connection);
+        insert(&mut pool.acquire().await.unwrap(), 3).await.unwrap();
         assert_eq!(numbers(&pool).await, [3]);
     });
 }

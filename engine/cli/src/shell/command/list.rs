@@ -21,7 +21,7 @@ const fn command(name: &'static str, arguments: &'static str, does: &'static str
 
 /// The start of a name stands for the first one here that has it.
 #[rustfmt::skip]
-pub(in crate::shell) const COMMANDS: [Command; 26] = [
+pub(in crate::shell) const COMMANDS: [Command; 27] = [
     command("backup", "FILE", "back up the database to a file"),
     command("cluster", "", "list the cluster's members"),
     command("databases", "", "list the databases with their sizes in bytes"),
@@ -42,6 +42,7 @@ pub(in crate::shell) const COMMANDS: [Command; 26] = [
     command("quit", "[STATUS]", "exit the shell (also ctrl-d)"),
     command("read", "FILE", "run SQL and commands from a file"),
     command("restore", "FILE", "replace the database with a SQLite file or a dump"),
+    command("reset", "", "start a new session with the same PRAGMAs"),
     command("schema", "[PATTERN]", "show the CREATE statements of all or matching tables"),
     command("separator", "TEXT", "set the field separator, also for .import"),
     command("show", "", "show the shell's settings"),

@@ -22,6 +22,8 @@ use super::*;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
     Rows,
+    /// One row with the value 0.
+    Zero,
     FirstBatch,
     NotLeader,
     NoSession,
@@ -58,6 +60,7 @@ impl Server {
                 self.statements.lock().unwrap().push(sql.clone());
                 match self.steps.lock().unwrap().remove(0) {
                     Step::Rows => vec![rows(true)],
+                    Step::Zero => vec![rows_of(0, true)],
                     Step::FirstBatch => vec![rows(false)],
                     Step::NotLeader => failure(10_250, "not leader"),
                     Step::LeadershipLost => failure(10_506, "leadership lost"),
@@ -106,6 +109,10 @@ impl Server {
 }
 
 fn rows(complete: bool) -> Response {
+    rows_of(1, complete)
+}
+
+fn rows_of(value: i64, complete: bool) -> Response {
     let columns = [Column {
         name: "a".into(),
         kind: ColumnKind::Plain,
@@ -114,7 +121,7 @@ fn rows(complete: bool) -> Response {
     .collect();
     Response::Rows(RowBatch {
         columns,
-        rows: vec![vec![Value::Integer(1)]],
+        rows: vec![vec![Value::Integer(value)]],
         complete,
     })
 }
@@ -197,7 +204,7 @@ fn a_question_is_asked_again_when_the_session_is_lost() {
 fn a_parameter_does_not_get_the_rowid_of_another_connection() {
     use crate::shell::parameters::evaluated;
 
-    let (mut session, _server) = session(&[Step::Rows, Step::Rows, Step::Closes, Step::Rows]);
+    let (mut session, _server) = session(&[Step::Rows, Step::Rows, Step::Closes, Step::Zero]);
     session.execute("INSERT INTO t VALUES (1)").unwrap();
     evaluated(&mut session, "last_insert_rowid()").unwrap();
     let error = evaluated(&mut session, "last_insert_rowid()").unwrap_err();

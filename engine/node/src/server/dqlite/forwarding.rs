@@ -7,7 +7,7 @@ use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Trailer, flags_of};
 use ringlite_replica::Error;
-use ringlite_replica::request::{Reply, Request, Source, Work};
+use ringlite_replica::request::{Reply, Request, SessionReport, Source, Work};
 
 use super::{ClientConnection, ClientReply};
 use crate::server::large_messages::{convert, values_bytes};
@@ -48,6 +48,7 @@ impl ClientConnection {
         let sent = convert(bytes, move || sender.send(work.as_ref(), options)).await;
         let reply = async { sent?.reply(&cores).await };
         let (reply, is_interrupted) = self.interruptible(reply, || session.interrupt()).await?;
+        let report = (reply.as_ref().ok()).and_then(|response| response.status.report);
         let (reply, has_ended) = match reply.map(|response| response.reply) {
             Ok(Err(error)) => {
                 let has_ended = error.ends_session() || matches!(error, Error::DatabaseGone { .. });
@@ -60,7 +61,7 @@ impl ClientConnection {
             Err(LinkFailure::Invalid(error)) => (Err(error), false),
         };
         self.log_denial(&reply);
-        self.note_forwarded(&session, &reply);
+        self.note_forwarded(&session, &reply, report);
         self.is_open = !has_ended;
         let transaction = session.transaction();
         self.forwarding = self.is_open.then_some(Forwarding::Open(session));
@@ -87,13 +88,19 @@ impl ClientConnection {
     }
 
     /// Prepares what the response reports about the session.
-    fn note_forwarded(&mut self, session: &LinkSession, reply: &ringlite_replica::Result<Reply>) {
+    fn note_forwarded(
+        &mut self,
+        session: &LinkSession,
+        reply: &ringlite_replica::Result<Reply>,
+        report: Option<SessionReport>,
+    ) {
         let has_trailer = self.sends_trailers && !matches!(reply, Ok(Reply::Opened));
         if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
             let has_state = session.has_state();
             self.trailer = Some(Trailer {
                 position,
                 has_state,
+                report: report.filter(|_| self.sends_reports),
             });
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_lite::FutureExt as _;
 use ringlite_protocol::link::Call;
 use ringlite_protocol::link::messages::{Header, Open, Run, RunStatus};
-use ringlite_protocol::{Dialect, OPEN_EXISTING, Response, options_of};
+use ringlite_protocol::{Dialect, OPEN_EXISTING, OPEN_REPORT, Response, options_of};
 use ringlite_raft::{NodeId, Term};
 use ringlite_replica::request::{
     Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Source, TransactionState, Work,
@@ -50,6 +50,8 @@ struct Session {
     follower: Rc<Follower>,
     id: SessionId,
     options: Cell<SessionOptions>,
+    /// Whether its responses include its report.
+    sends_reports: Cell<bool>,
     /// Whether its task is submitting a request.
     is_busy: Cell<bool>,
     /// The serial of the newest request, which may still be queued.
@@ -84,6 +86,7 @@ impl SessionQueue {
             follower: Rc::clone(follower),
             id: follower.shard.new_session(),
             options: Cell::default(),
+            sends_reports: Cell::new(false),
             is_busy: Cell::new(false),
             last_received: Cell::new(0),
             last_interrupted: Cell::new(0),
@@ -245,6 +248,7 @@ impl Session {
         let place = place.map_err(|why| format!("the leader reports: {why}"));
         let place = place.map_err(|why| Error::from_released_text(Some(ffi::SQLITE_BUSY), why))?;
         self.options.set(options_of(open.flags, account));
+        self.sends_reports.set(open.flags & OPEN_REPORT != 0);
         let create = open.flags & OPEN_EXISTING == 0 && permissions.has(Permissions::CREATE);
         let database = open.database;
         let statements = (open.setup.iter()).map(|sql| Request::Sql(Work::query(sql, Vec::new())));
@@ -327,10 +331,13 @@ impl Session {
         };
         drop(request);
         let transaction = submitted.pending.transaction();
-        let status = self.status(
-            Some(transaction),
-            reply.as_ref().is_err_and(Error::ends_session),
-        );
+        let status = RunStatus {
+            report: (submitted.pending.report()).filter(|_| self.sends_reports.get()),
+            ..self.status(
+                Some(transaction),
+                reply.as_ref().is_err_and(Error::ends_session),
+            )
+        };
         call.send(status.encode().into(), false);
         let if_too_large = match transaction {
             _ if submitted.is_read => Exhausted::ForNow.into(),
@@ -379,6 +386,7 @@ impl Session {
             has_ended,
             is_guarded: true,
             index: (shard.handle().positions.newest()).map_or(0, |position| position.index()),
+            report: None,
         }
     }
 }

@@ -315,6 +315,18 @@ def test_a_pool_attaches_again_after_a_failover(cluster: Cluster, database: str)
     engine.dispose()
 
 
+def test_a_connection_that_has_lost_a_temporary_table_is_replaced(
+    cluster: Cluster, engine: sa.Engine
+) -> None:
+    with engine.connect() as connection:
+        connection.exec_driver_sql("CREATE TEMP TABLE own (a)")
+        connection.commit()
+        with cluster.leader_killed(), pytest.raises(exc.OperationalError) as raised:
+            connection.execute(items.select())
+        assert raised.value.connection_invalidated
+    assert ids(engine) == []
+
+
 def test_a_closed_connection_is_replaced(engine: sa.Engine) -> None:
     with engine.connect() as connection:
         with pytest.raises(exc.ProgrammingError) as raised:

@@ -62,6 +62,20 @@ impl Backend {
         }
     }
 
+    pub(crate) fn reset(&mut self) {
+        match self {
+            Self::Embedded(database, _) => database.reset_session(),
+            Self::Network(session) => session.reset(),
+        }
+    }
+
+    pub(crate) fn has_private_state(&self) -> bool {
+        match self {
+            Self::Embedded(database, _) => database.session().has_private_state(),
+            Self::Network(session) => session.has_private_state(),
+        }
+    }
+
     pub(crate) fn interrupt(&self) -> Interrupt {
         match self {
             Self::Embedded(database, _) => {

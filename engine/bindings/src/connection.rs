@@ -40,7 +40,6 @@ pub struct Connection {
     losses: Losses,
     /// Whether the transaction ends within the current call, so that no other thread is in it.
     is_private: bool,
-    has_attached: bool,
     rollback_count: u64,
     read_level: ReadLevel,
 }
@@ -127,7 +126,6 @@ impl Connection {
             interrupter,
             losses: Losses::default(),
             is_private: false,
-            has_attached: false,
             rollback_count: 0,
             read_level: ReadLevel::Linearizable,
         }
@@ -215,9 +213,9 @@ impl Connection {
         self.rollback_count
     }
 
-    /// Whether it has ever run an `ATTACH`.
-    pub fn has_attached(&self) -> bool {
-        self.has_attached
+    /// Whether it may have temporary objects or attached databases, or has lost some.
+    pub fn has_private_state(&self) -> bool {
+        self.backend.has_private_state()
     }
 
     /// Runs a statement that returns no rows.
@@ -395,6 +393,13 @@ impl Connection {
         self.is_private = false;
     }
 
+    /// Rolls back, and continues in a new session that has only the PRAGMAs of this one.
+    pub fn reset_session(&mut self, waiting: &mut Waiting) {
+        self.end_stream(waiting);
+        self.rollback(waiting);
+        self.backend.reset();
+    }
+
     fn control(&mut self, sql: &str, waiting: &mut Waiting) -> Result<()> {
         let executed = self.execute(&StatementText::new(sql)?, Vec::new(), waiting);
         executed.map(drop)
@@ -426,7 +431,6 @@ impl Connection {
             Err(_) => was_open && !self.in_transaction(),
         };
         self.rollback_count += u64::from(has_rolled_back);
-        self.has_attached |= starts_with(&["ATTACH"]);
         result
     }
 

@@ -63,6 +63,10 @@
 // An internal error in the library. The outcome of the call is unknown.
 #define RINGLITE_BUG 9
 
+// The value of ringlite_error_sqlite_code while a connection fails because it has lost temporary
+// objects or attached databases. See ringlite_reset_session.
+#define RINGLITE_CODE_STATE_LOST 11012
+
 // Read level: sees every write that was acknowledged before the read started.
 #define RINGLITE_READ_LINEARIZABLE 0
 
@@ -291,6 +295,11 @@ int ringlite_commit(const struct ringlite_connection *connection);
 
 // Rolls back the transaction. Does nothing if there is none.
 int ringlite_rollback(const struct ringlite_connection *connection);
+
+// Rolls back any transaction, and starts a new session that has only the PRAGMAs of this one.
+// Call it after RINGLITE_ERROR with the SQLite code RINGLITE_CODE_STATE_LOST, and then create the
+// temporary objects and attach the databases again.
+int ringlite_reset_session(const struct ringlite_connection *connection);
 
 // Returns whether a transaction still needs a commit or rollback; false for NULL.
 bool ringlite_in_transaction(const struct ringlite_connection *connection);

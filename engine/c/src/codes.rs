@@ -27,6 +27,11 @@ pub const RINGLITE_NODE_FAILED: c_int = 8;
 /// An internal error in the library. The outcome of the call is unknown.
 pub const RINGLITE_BUG: c_int = 9;
 
+/// The value of ringlite_error_sqlite_code while a connection fails because it has lost temporary
+/// objects or attached databases. See ringlite_reset_session.
+pub const RINGLITE_CODE_STATE_LOST: c_int = 11012;
+const _: () = assert!(RINGLITE_CODE_STATE_LOST == ringlite::CODE_STATE_LOST);
+
 thread_local! {
     /// The SQLite result code and the message of the last error.
     static LAST: RefCell<Option<(c_int, CString)>> = const { RefCell::new(None) };

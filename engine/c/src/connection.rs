@@ -234,6 +234,19 @@ pub extern "C" fn ringlite_rollback(connection: Option<&Connection>) -> c_int {
     })
 }
 
+/// Rolls back any transaction, and starts a new session that has only the PRAGMAs of this one.
+/// Call it after RINGLITE_ERROR with the SQLite code RINGLITE_CODE_STATE_LOST, and then create the
+/// temporary objects and attach the databases again.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_reset_session(connection: Option<&Connection>) -> c_int {
+    call(|| {
+        session(connection)?.with(|session, waiting| {
+            session.reset_session(waiting);
+            Ok(())
+        })
+    })
+}
+
 /// Returns whether a transaction still needs a commit or rollback; false for NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_in_transaction(connection: Option<&Connection>) -> bool {

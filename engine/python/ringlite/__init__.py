@@ -36,6 +36,7 @@ from ._errors import (
     OutcomeUnknownError,
     ProgrammingError,
     RetryableError,
+    StateLostError,
     StoppedError,
     Warning,
 )
@@ -95,6 +96,7 @@ __all__ = [
     "ProgrammingError",
     "RetryableError",
     "Row",
+    "StateLostError",
     "StoppedError",
     "Time",
     "TimeFromTicks",

@@ -155,12 +155,11 @@ class Connection:
         with self._turn():
             return self._session.is_aborted()
 
-    def _attached(self) -> set[str]:
-        """The aliases of the attached databases. Without an ATTACH this needs no request."""
+    def _check_private_state(self) -> None:
+        """Raises StateLostError after a loss. Without such state this needs no request."""
         with self._turn():
-            if not self._session.has_attached():
-                return set()
-            return {row[1] for row in self._query("PRAGMA database_list")} - {"main", "temp"}
+            if self._session.has_private_state():
+                self._query("PRAGMA database_list")
 
     def _check_thread(self) -> None:
         check_not_in_callback()
@@ -261,7 +260,7 @@ class Connection:
 
     @property
     def total_changes(self) -> int:
-        """The number of rows that this connection has changed since the last leader change."""
+        """The number of rows that this connection has changed."""
         [(count,)] = self._query("SELECT total_changes()")
         return int(count)
 
@@ -346,6 +345,16 @@ class Connection:
             if self._trace and self._session.in_transaction():
                 self._trace.report("ROLLBACK")
             self._idle_session().rollback()
+
+    def reset_session(self) -> None:
+        """Rolls back, and starts a new session that has only the PRAGMAs of this one.
+
+        Call it after StateLostError, and then create the temporary objects and attach the databases
+        again.
+        """
+        with self._turn():
+            Connection.rollback(self)
+            self._session.reset()
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
         """Passes the text of each statement or script to a callback before it runs.

@@ -62,9 +62,15 @@ class StoppedError(OperationalError):
     """The node has stopped, or was removed from its cluster. The call had no effect."""
 
 
+class StateLostError(OperationalError):
+    """Temporary objects or attached databases were lost. Calls fail until reset_session()."""
+
+
 class CursorExpiredError(OperationalError):
     """A change stream cannot continue from its cursor: start again with a copy."""
 
+
+_CODE_STATE_LOST = 11012
 
 _BY_KIND: dict[str, type[Error]] = {
     "Constraint": IntegrityError,
@@ -87,7 +93,8 @@ _BY_PRIMARY_CODE: dict[int, type[Error]] = {
 
 def exception_for(kind: str, code: int, message: str) -> Error:
     """Returns the exception for an error of the native module."""
-    error = (_BY_KIND.get(kind) or _BY_PRIMARY_CODE.get(code & 0xFF, OperationalError))(message)
+    of_kind = StateLostError if code == _CODE_STATE_LOST else _BY_KIND.get(kind)
+    error = (of_kind or _BY_PRIMARY_CODE.get(code & 0xFF, OperationalError))(message)
     error.sqlite_errorcode = code
     error.sqlite_errorname = _CODE_NAMES.get(code) or _CODE_NAMES.get(code & 0xFF)
     return error

@@ -40,8 +40,6 @@ _OUTSIDE_TRANSACTIONS = _FAIL_IN_TRANSACTIONS | {"ATTACH", "COMMIT", "END", "ROL
 
 # SQLITE_NOTFOUND and SQLITE_CANTOPEN: the database was dropped, or replaced by a restore.
 _DATABASE_GONE = (12, 14)
-# The key of a pooled connection's attached databases, as of its first use.
-_ATTACHED = "ringlite_attached"
 
 
 class RingliteExecutionContext(SQLiteExecutionContext):
@@ -72,7 +70,7 @@ class RingliteDialect(SQLiteDialect):
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
-        event.listen(engine, "checkout", _check_attached)
+        event.listen(engine, "checkout", _check_private_state)
 
     def retrieve_dbapi_version(self, dbapi: Any) -> Any:
         # The type and this method are new in SQLAlchemy 2.1.
@@ -170,19 +168,20 @@ class RingliteDialect(SQLiteDialect):
         if isinstance(e, ringlite.ProgrammingError):
             return connection is not None and _is_closed(connection)
         if isinstance(e, ringlite.OperationalError):
-            return isinstance(e, ringlite.StoppedError) or e.sqlite_errorcode in _DATABASE_GONE
+            is_unusable = isinstance(e, ringlite.StoppedError | ringlite.StateLostError)
+            return is_unusable or e.sqlite_errorcode in _DATABASE_GONE
         return False
 
 
-def _check_attached(connection: ringlite.Connection, record: Any, _proxy: Any) -> None:
-    """Replaces a connection that has lost the databases that a connect event has attached."""
+def _check_private_state(connection: ringlite.Connection, _record: Any, _proxy: Any) -> None:
+    """Replaces a connection that has lost its temporary objects or attached databases."""
     try:
-        attached = connection._attached()
+        connection._check_private_state()
+    except ringlite.StateLostError as error:
+        raise exc.DisconnectionError(str(error)) from error
     except ringlite.Error:
         # Its first statement reports the cause.
         return
-    if record.info.setdefault(_ATTACHED, attached) - attached:
-        raise exc.DisconnectionError("the connection has lost its attached databases")
 
 
 def _level_name(text: str) -> str:

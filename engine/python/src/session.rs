@@ -286,6 +286,15 @@ impl Session {
         })
     }
 
+    fn reset(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |waiting| {
+            self.with(|connection| {
+                connection.reset_session(waiting);
+                Ok(())
+            })
+        })
+    }
+
     fn in_transaction(&self, py: Python<'_>) -> PyResult<bool> {
         let is_open = self.with(|connection| Ok(connection.in_transaction()));
         is_open.map_err(|error| to_exception(py, error))
@@ -301,9 +310,9 @@ impl Session {
         count.map_err(|error| to_exception(py, error))
     }
 
-    fn has_attached(&self, py: Python<'_>) -> PyResult<bool> {
-        let has_attached = self.with(|connection| Ok(connection.has_attached()));
-        has_attached.map_err(|error| to_exception(py, error))
+    fn has_private_state(&self, py: Python<'_>) -> PyResult<bool> {
+        let has_private_state = self.with(|connection| Ok(connection.has_private_state()));
+        has_private_state.map_err(|error| to_exception(py, error))
     }
 
     fn make_transaction_private(&self, py: Python<'_>) -> PyResult<()> {

@@ -85,6 +85,12 @@ static void a_transaction_is_whole_or_nothing(ringlite_connection *db, ringlite_
     CHECK(ringlite_in_transaction(db) && integer(db, "SELECT count(*) FROM t") == 1);
     CHECK(integer(other, "SELECT count(*) FROM t") == 0);
     OK(ringlite_rollback(db));
+    OK(run(db, "CREATE TEMP TABLE own (a)"));
+    OK(ringlite_begin(db));
+    OK(run(db, "INSERT INTO t VALUES (1, 'a')"));
+    OK(ringlite_reset_session(db));
+    CHECK(!ringlite_in_transaction(db));
+    FAILS(run(db, "DELETE FROM own"), RINGLITE_ERROR, "no such table");
     OK(ringlite_begin(db));
     OK(run(db, "INSERT INTO t VALUES (2, 'a')"));
     OK(ringlite_commit(db));

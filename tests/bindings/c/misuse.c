@@ -49,6 +49,7 @@ static void null_for_connections(ringlite_node *node, ringlite_connection *db) {
     NO_NULL(ringlite_begin(NULL));
     NO_NULL(ringlite_commit(NULL));
     NO_NULL(ringlite_rollback(NULL));
+    NO_NULL(ringlite_reset_session(NULL));
     NO_NULL(ringlite_interrupt(NULL));
     NO_NULL(ringlite_set_read_level(NULL, RINGLITE_READ_LOCAL));
     NO_NULL(ringlite_position(db, NULL));

@@ -181,6 +181,8 @@ def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
         db.executescript("CREATE TABLE t (id); INSERT INTO t VALUES (1)")
         idle.execute("PRAGMA foreign_keys = OFF")
         idle.executescript("CREATE TEMP TABLE u (id); INSERT INTO u VALUES (1)")
+        counting = ringlite.connect(url)
+        counting.executescript("CREATE TABLE v (id); INSERT INTO v (rowid) VALUES (7)")
         ringlite.connect(url).close()
         db.execute("INSERT INTO t VALUES (2)")
         leader.kill()
@@ -189,11 +191,13 @@ def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
             db.execute("INSERT INTO t VALUES (3)")
         with db:
             db.execute("INSERT INTO t VALUES (4)")
+        assert counting.execute("SELECT last_insert_rowid(), total_changes()").fetchone() == (7, 1)
+        for statement in ("DELETE FROM u", "SELECT 1"):
+            with pytest.raises(ringlite.StateLostError):
+                idle.execute(statement)
+        idle.reset_session()
         assert ids(idle) == ids(ringlite.connect(url)) == [1, 4]
         assert idle.execute("PRAGMA foreign_keys").fetchone() == (0,)
-        for needs_lost_state in ("DELETE FROM u", "SELECT last_insert_rowid()"):
-            with pytest.raises(ringlite.Error, match="was lost"):
-                idle.execute(needs_lost_state)
 
 
 def test_tls_and_users(tmp_path: Path) -> None:

@@ -153,10 +153,25 @@ pub fn read_position(connection: &Connection, schema: &str) -> Option<WalPositio
     with_handle(connection, schema, MainHandle::snapshot).flatten()
 }
 
+/// Whether a connection would now see another version of one of its schemas than at the last
+/// [`note_schema_checked`]. It errs towards true.
+pub fn schema_may_have_changed(connection: &Connection, schema: &str) -> bool {
+    let may_differ = with_handle(connection, schema, |handle| {
+        let checked = handle.schema_checked_at.get();
+        handle.epoch.schema.has_changed_since(checked) && checked != Some(handle.visible_position())
+    });
+    may_differ.unwrap_or(false)
+}
+
+/// Records that SQLite has compared its cached schema with that of the connection's last snapshot.
+pub fn note_schema_checked(connection: &Connection, schema: &str) {
+    with_handle(connection, schema, |handle| {
+        handle.schema_checked_at.set(handle.snapshot());
+    });
+}
+
 /// Sets the [`read_position`] back to that of the last [`note_schema_checked`], for a connection
 /// whose next user depends on nothing else that it has read.
-///
-/// [`note_schema_checked`]: crate::note_schema_checked
 pub fn forget_reads(connection: &Connection, schema: &str) {
     with_handle(connection, schema, MainHandle::forget_reads);
 }

@@ -144,8 +144,9 @@ pub use checkpoint::Backfill;
 pub use closed_file::{holds_data, is_companion, page_size_if_new, seems_to_match_checksums};
 pub use commit_note::CommitNote;
 pub use connection::{
-    accompany, forget_reads, held_snapshot, holds_write_lock, is_ended, outdate_snapshot,
-    read_position, schema_database, take_refusal, transaction_is_too_large,
+    accompany, forget_reads, held_snapshot, holds_write_lock, is_ended, note_schema_checked,
+    outdate_snapshot, read_position, schema_database, schema_may_have_changed, take_refusal,
+    transaction_is_too_large,
 };
 pub use content_digest::ContentDigest;
 pub use creation::{
@@ -174,7 +175,6 @@ pub use prune::Retention;
 pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
-pub use schema_version::{note_schema_checked, schema_may_have_changed};
 pub use scout::{ColdRange, Scout};
 pub use stable_copy::StableCopy;
 pub use temporary::{limit_temporary_bytes, temporary_bytes};

@@ -6,9 +6,6 @@
 
 use std::ops::Range;
 
-use rusqlite::Connection;
-
-use crate::connection::with_handle;
 use crate::patch::Patch;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::wal_position::WalPosition;
@@ -44,7 +41,7 @@ impl Cookie {
 pub(crate) struct SchemaVersion {
     /// That of the last commit.
     cookie: AtomicU64,
-    /// No snapshot before this position has the newest schema, and every later one has it.
+    /// Every snapshot from this position on has the newest schema.
     changed_at: AtomicU64,
 }
 
@@ -63,6 +60,11 @@ impl SchemaVersion {
         }
     }
 
+    /// Whether the schema may have changed after a snapshot, or at all.
+    pub(crate) fn has_changed_since(&self, snapshot: Option<WalPosition>) -> bool {
+        snapshot.map_or(0, order) < self.changed_at.load(Ordering::SeqCst)
+    }
+
     /// The announced page has been committed.
     pub(crate) fn commit(&self, cookie: Cookie) {
         self.cookie.store(cookie.0, Ordering::Relaxed);
@@ -72,22 +74,4 @@ impl SchemaVersion {
 /// A number that is ordered as the positions are.
 fn order(position: WalPosition) -> u64 {
     position.generation << 32 | u64::from(position.frame)
-}
-
-/// Whether a connection would now see another version of one of its schemas than at the last
-/// [`note_schema_checked`]. It errs towards true.
-pub fn schema_may_have_changed(connection: &Connection, schema: &str) -> bool {
-    let may_differ = with_handle(connection, schema, |handle| {
-        let checked = handle.schema_checked_at.get();
-        let changed_at = handle.epoch.schema.changed_at.load(Ordering::SeqCst);
-        checked.map_or(0, order) < changed_at && checked != Some(handle.visible_position())
-    });
-    may_differ.unwrap_or(false)
-}
-
-/// Records that SQLite has compared its cached schema with that of the connection's last snapshot.
-pub fn note_schema_checked(connection: &Connection, schema: &str) {
-    with_handle(connection, schema, |handle| {
-        handle.schema_checked_at.set(handle.snapshot());
-    });
 }

@@ -189,9 +189,12 @@ impl SqlSession {
         self.attachments.begin_run();
         self.reads.begin_run();
         self.deletion.begin_run();
-        self.session
-            .permissions
-            .refresh(&self.connection, self.session.access.as_ref());
+        self.refresh_permissions();
+    }
+
+    fn refresh_permissions(&mut self) {
+        let session = &mut *self.session;
+        (session.permissions).refresh(&self.connection, session.access.as_ref());
     }
 
     fn run_work(&mut self, mut work: Work) -> Outcome {

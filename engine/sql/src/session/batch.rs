@@ -110,7 +110,7 @@ impl SqlSession {
             && self.in_transaction()
     }
 
-    fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+    fn begin_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         if let Some(time) = batch.time_max {
             self.connection.watch().shorten(Duration::from_nanos(time));
         }
@@ -120,6 +120,11 @@ impl SqlSession {
             batch.progress.transaction_start = Some(Box::new(start));
             batch.progress.has_begun = true;
         }
+        Ok(())
+    }
+
+    fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        self.begin_batch(batch)?;
         let statements = batch.statements.clone();
         let answers = &mut batch.progress.answers;
         answers.reserve_exact(statements.len() - answers.len());
@@ -177,9 +182,7 @@ impl SqlSession {
                 self.connection.watch().restart_timeout();
             }
             // A permission that was revoked during one statement does not apply to the next.
-            self.session
-                .permissions
-                .refresh(&self.connection, self.session.access.as_ref());
+            self.refresh_permissions();
         }
         self.end_batch(batch)
     }

@@ -180,7 +180,7 @@ impl SqlSession {
             return Err(Error::interrupted());
         }
         // A permission that was revoked during one statement does not apply to the next.
-        (self.session.permissions).refresh(&self.connection, self.session.access.as_ref());
+        self.refresh_permissions();
         Ok(())
     }
 

@@ -41,10 +41,18 @@ impl SessionConnection {
 
     /// The names of up to `count` of them.
     pub(super) fn temporary_objects(&self, count: usize) -> Result<Vec<String>, Error> {
-        let mut names = Vec::new();
         if !self.has_temporary_database() {
-            return Ok(names);
+            return Ok(Vec::new());
         }
+        // The run must not pause here: it may have committed, and not yet recorded its result.
+        self.watch().set_committing(true);
+        let names = self.list_temporary_objects(count);
+        self.watch().set_committing(false);
+        names
+    }
+
+    fn list_temporary_objects(&self, count: usize) -> Result<Vec<String>, Error> {
+        let mut names = Vec::new();
         // Outside a transaction, any query ends a `PRAGMA defer_foreign_keys`.
         let defers = defers_foreign_keys(self)?;
         let mut query = self.control(Control::ListTemporaryObjects)?;

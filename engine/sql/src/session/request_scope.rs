@@ -12,7 +12,7 @@ use super::SqlSession;
 use super::configuration::has_no_effect;
 use crate::counts;
 
-/// How many temporary objects are traced to their statements. Later ones count once others are gone.
+/// How many temporary objects are traced to their statements at a time.
 const OBJECTS_MAX: usize = 16;
 const SETTING_ADVICE: &str =
     "its HTTP request, so send it in the same request as the statements that need it, before them";

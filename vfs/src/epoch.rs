@@ -86,6 +86,7 @@ impl Epoch {
         let last = self.live.index.live_max_frame();
         let numbers = self.frames.numbers(removed + 1, last);
         let numbers = numbers.expect("committed frames are in the store of the current epoch");
+        self.schema.restart(self.position(removed), generation);
         self.generation.store(generation, Ordering::Release);
         self.frames.restart();
         for View { index, .. } in [&self.live, &self.committed] {

@@ -65,6 +65,15 @@ impl SchemaVersion {
         snapshot.map_or(0, order) < self.changed_at.load(Ordering::SeqCst)
     }
 
+    /// The WAL restarts: `last_removed` and the frames before it go, and the others are renumbered
+    /// in `generation`. A change in one of those may not be in the committed view yet.
+    pub(crate) fn restart(&self, last_removed: WalPosition, generation: u64) {
+        let changed_at = self.changed_at.load(Ordering::SeqCst);
+        if let Some(frame @ 1..) = changed_at.checked_sub(order(last_removed)) {
+            (self.changed_at).store((generation << 32) + frame, Ordering::SeqCst);
+        }
+    }
+
     /// The announced page has been committed.
     pub(crate) fn commit(&self, cookie: Cookie) {
         self.cookie.store(cookie.0, Ordering::Relaxed);
@@ -74,4 +83,21 @@ impl SchemaVersion {
 /// A number that is ordered as the positions are.
 fn order(position: WalPosition) -> u64 {
     position.generation << 32 | u64::from(position.frame)
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_a_restart_carries_over_is_still_ahead_of_earlier_snapshots() {
+        let at = |generation, frame| WalPosition { generation, frame };
+        let schema = SchemaVersion::new();
+        schema.announce(Cookie(1), at(1, 100));
+        schema.restart(at(1, 90), 2);
+        assert!(schema.has_changed_since(Some(at(2, 9))));
+        assert!(!schema.has_changed_since(Some(at(2, 10))));
+        schema.restart(at(2, 10), 3);
+        assert!(!schema.has_changed_since(Some(at(3, 0))));
+    }
 }

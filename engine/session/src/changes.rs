@@ -18,6 +18,7 @@ use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{BusyReason, Error, Result};
 use ringlite_sql::memory::{Reservation, reading_committed};
+use ringlite_sql::settings::Settings;
 use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
@@ -158,7 +159,7 @@ impl WatchedDatabase {
         (self.shard.readers).transact(
             self.shard.readers.new_read(self.session),
             ReadLevel::LOCAL,
-            &copy,
+            (&copy, &Settings::NONE),
             |direct| tables::configuration(&Reading(direct), "main"),
         )
     }
@@ -188,7 +189,7 @@ impl WatchedDatabase {
         let read = (self.shard.readers).transact(
             self.shard.readers.new_read(self.session),
             ReadLevel::LOCAL,
-            copy,
+            (copy, &Settings::NONE),
             |direct| {
                 let reading = Reading(direct);
                 let configuration = tables::configuration(&reading, "main")?;

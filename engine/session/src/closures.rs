@@ -275,8 +275,7 @@ impl Session {
         };
         // The reader needs to know only that the closure has failed.
         let mut own_error = None;
-        let read = readers.transact(id, level, database, |direct| {
-            direct.adopt_for_reads(&settings)?;
+        let read = readers.transact(id, level, (database, &settings), |direct| {
             own_error = None;
             let result = unless_cancelled(cancellation, stop, || work(Connection::Direct(direct)));
             result.ok_or_else(Error::interrupted)?.map_err(|error| {

@@ -60,11 +60,12 @@ impl Session {
         let Some(settings) = self.read_settings(sql) else {
             return readers.query(id, level, &database, sql, &parameters, RESULT_BYTES_MAX);
         };
-        // A transaction has the shared connection to itself, and can configure it.
-        readers.transact(readers.new_read(id), level, &database, |direct| {
-            direct.adopt_for_reads(&settings)?;
-            direct.query_all(sql, &parameters, RESULT_BYTES_MAX)
-        })
+        readers.transact(
+            readers.new_read(id),
+            level,
+            (&database, &settings),
+            |direct| direct.query_all(sql, &parameters, RESULT_BYTES_MAX),
+        )
     }
 
     /// [`Session::query`] on the calling thread, unless the session has to run it.

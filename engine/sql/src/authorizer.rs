@@ -488,6 +488,13 @@ pub(super) fn has_untracked_pragma(connection: &Connection) -> bool {
     state_of(connection).is_some_and(|state| lock(state).has_untracked_pragma)
 }
 
+/// Records such a PRAGMA of the node's own.
+pub(super) fn note_untracked_pragma(connection: &Connection) {
+    if let Some(state) = state_of(connection) {
+        lock(state).has_untracked_pragma = true;
+    }
+}
+
 /// The `cache_size` of a connection, if it has been set.
 pub(super) fn cache_size(connection: &Connection) -> Option<i64> {
     lock(state_of(connection)?).cache_size

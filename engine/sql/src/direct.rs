@@ -67,14 +67,10 @@ impl Direct {
         let session = state.session()?;
         session.begin_direct(&self.limits, true);
         session.stopper().watch.begin_transaction();
+        session.serves_closures = true;
         session.set_counts(SessionCounts::default());
         session.set_settings(settings)?;
         session.run_control(&self.limits, "BEGIN IMMEDIATE")
-    }
-
-    /// Applies a session's settings to a transaction that only reads, until its end.
-    pub fn adopt_for_reads(&self, settings: &Settings) -> Result<(), Error> {
-        self.lock().session()?.set_settings(&settings.for_reads())
     }
 
     /// Commits or rolls back the transaction.
@@ -98,9 +94,8 @@ impl Direct {
     /// Ends a read-only transaction, and returns the session.
     pub(super) fn end_read(&self) -> Option<Box<SqlSession>> {
         let mut session = self.take()?;
-        // If either fails, the pool does not give the connection to an ordinary read.
+        // If this fails, the connection does not return to its pool.
         drop(session.hold_snapshot(false));
-        drop(session.set_settings(&Settings::NONE));
         Some(session)
     }
 

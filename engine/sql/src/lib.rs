@@ -565,7 +565,7 @@ impl Sql {
         databases: &[SessionDatabase],
     ) -> Ran {
         let Finished {
-            session,
+            mut session,
             outcome,
             mut connection_state,
         } = finished;
@@ -576,6 +576,14 @@ impl Sql {
             for at in databases {
                 (connection_state.snapshots).raise(at.id, at.database.commit_point().position);
             }
+        }
+        // The reply has the results of all runs of its request, whichever connections they had.
+        let earlier = &mut session.session.earlier_snapshots;
+        for (database, position) in std::mem::take(earlier).iter() {
+            connection_state.snapshots.raise(database, position);
+        }
+        if matches!(outcome, Outcome::NeedsWriteLock(_)) {
+            *earlier = connection_state.snapshots.clone();
         }
         // Capturing after the run includes every commit that it can have seen, from any session,
         // except one that another thread is making right now.

@@ -19,7 +19,7 @@ use super::direct::Direct;
 use super::schemas::SessionDatabase;
 pub use super::session::Spare;
 use super::session::{ExpectedParameters, Pool, Session, SqlSession, Stop, too_many_parameters};
-use super::settings::Environment;
+use super::settings::{Environment, Settings};
 use super::watch::Stopper;
 use crate::memory::{Pressure, Reservation};
 
@@ -40,8 +40,9 @@ impl ReaderPool {
     }
 
     /// Starts a new session. Without `access` it runs for the node itself.
-    pub fn take(&self, access: Option<Access>) -> Result<Reader, Error> {
-        let session = Session::new(Arc::clone(&self.0), SessionOptions::default(), access);
+    pub fn take(&self, access: Option<Access>, settings: &Settings) -> Result<Reader, Error> {
+        let mut session = Session::new(Arc::clone(&self.0), SessionOptions::default(), access);
+        session.settings = settings.for_reads();
         let session = session.connect().map_err(|(_, error)| error)?;
         Ok(Reader { session })
     }
@@ -109,7 +110,7 @@ impl Reader {
 
     /// A session of the node itself, on a new connection without the application's functions.
     pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {
-        ReaderPool::new(id, database, Environment::default()).take(None)
+        ReaderPool::new(id, database, Environment::default()).take(None, &Settings::NONE)
     }
 
     /// Ends the session, and returns the connection to its pool unless memory is short.

@@ -100,6 +100,8 @@ pub(super) struct SqlSession {
     /// Whether an application thread is using it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
+    /// Whether it runs closures, each as a new session.
+    pub(super) serves_closures: bool,
     /// The time of its last use, unless it has dropped its caches since.
     pub(super) cached_since: Option<Instant>,
     capture: ChangeCapture,
@@ -121,6 +123,7 @@ impl SqlSession {
             rebuilds: Rebuilds::default(),
             was_borrowed: false,
             was_exposed: false,
+            serves_closures: false,
             cached_since: None,
             capture: cached.capture,
             statements: cached.statements,

@@ -292,10 +292,13 @@ impl Statement {
         &self.analyzed
     }
 
-    /// Whether it may change what a name refers to: it writes, and is neither an INSERT, UPDATE or
-    /// DELETE nor transaction control.
+    /// Whether it may change what a name refers to: it writes, and is no INSERT, UPDATE or DELETE,
+    /// no transaction control, and no PRAGMA of SQLite's own.
     pub(super) fn may_change_schema(&self) -> bool {
-        !self.is_readonly() && !self.is_write_of_rows && self.control.is_none()
+        let keeps_names = self.is_write_of_rows
+            || self.control.is_some()
+            || self.is_pragma && self.special.is_none();
+        !self.is_readonly() && !keeps_names && !self.explains()
     }
 
     /// The permissions that it needs.

@@ -38,6 +38,7 @@ use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::direct::Direct;
 use ringlite_sql::memory::{Pressure, Reservation};
 use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
+use ringlite_sql::settings::Settings;
 use ringlite_sql::{Access, LONG_IDLE_TIME, RunLimits};
 
 /// How often a read starts, if rollbacks invalidate its connection.
@@ -350,7 +351,7 @@ impl Readers {
         run: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
     ) -> std::result::Result<Result<T>, ReadFailure> {
         for _ in 0..ATTEMPTS {
-            let begun = database.begin(read, access.clone());
+            let begun = database.begin(read, access.clone(), &Settings::NONE);
             let (mut reader, running) = begun.map_err(ReadFailure::Connection)?;
             let received = match self.check_interrupt(read) {
                 Ok(()) => run(&mut reader, &self.limits),
@@ -424,19 +425,19 @@ impl Readers {
         }
     }
 
-    /// Runs `work` in a read transaction, on this thread. It may be retried.
+    /// Runs `work` in a read transaction with these settings, on this thread. It may be retried.
     pub fn transact<T>(
         &self,
         read: RequestId,
         level: ReadLevel,
-        database: &ReadDatabase,
+        (database, settings): (&ReadDatabase, &Settings),
         mut work: impl FnMut(&Direct) -> Result<T>,
     ) -> Result<T> {
         if let Some(applied) = self.admit(read, level)? {
             applied.recv().map_err(|_| self.not_applied(read))?;
         }
         for _ in 0..ATTEMPTS {
-            let (reader, running) = database.begin(read, None)?;
+            let (reader, running) = database.begin(read, None, settings)?;
             let worked = match reader.begin(self.limits) {
                 Ok(direct) => {
                     let worked = self.check_interrupt(read).and_then(|()| work(&direct));

@@ -178,6 +178,10 @@ pub(super) fn apply(connection: &SessionConnection, wanted: &Settings) -> Result
     }
     for setting in current.changes_to(wanted) {
         connection.internal().run(&setting.statement())?;
+        if setting.name() == "case_sensitive_like" && !wanted.has(setting) {
+            // It has replaced the function `like`, which may have been the application's.
+            authorizer::note_untracked_pragma(connection.sqlite());
+        }
     }
     authorizer::set_settings(connection.sqlite(), *wanted);
     Ok(())

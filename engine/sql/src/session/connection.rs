@@ -29,15 +29,18 @@ pub(super) enum Control {
     Commit,
     RollBack,
     ListTemporaryObjects,
+    /// It never runs, and so stays expired once SQLite has expired all statements.
+    Sentinel,
 }
 
 /// The text of each [`Control`]. SQLite's own tables and those of a rebuild are not a client's.
-const CONTROLS: [&str; 4] = [
+const CONTROLS: [&str; 5] = [
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
     "SELECT name FROM temp.sqlite_schema \
         WHERE name NOT GLOB 'sqlite_*' AND tbl_name NOT GLOB 'ringlite_dropped_*'",
+    "SELECT 1",
 ];
 
 /// A connection with its hooks, and the state of its transaction.
@@ -191,11 +194,8 @@ impl SessionConnection {
         let ended = self.joint.settle(statement.reset());
         let committed = self.end_implicit(statement, ended.as_ref().err());
         if self.sqlite().is_autocommit() && !self.has_no_snapshot() {
-            // A failed write to an R-tree leaves its snapshot open until the next commit.
-            drop(
-                self.hold_snapshot(true)
-                    .and_then(|()| self.hold_snapshot(false)),
-            );
+            // A failed write to an R-tree leaves its snapshot open until a later read ends.
+            drop(self.internal().run("PRAGMA main.schema_version"));
         }
         committed.and(ended)
     }
@@ -235,6 +235,18 @@ impl SessionConnection {
             names.for_each(|name| ringlite_vfs::note_schema_checked(sqlite, name));
         }
         any_has_changed
+    }
+
+    /// Whether SQLite has expired all statements since the last call, as it does when it rolls back
+    /// a schema change. It recompiles them in their next step, but not for a description.
+    pub(super) fn take_expiry(&self) -> bool {
+        if (self.control(Control::Sentinel)).is_ok_and(|sentinel| !sentinel.is_expired()) {
+            return false;
+        }
+        self.controls.borrow_mut()[Control::Sentinel as usize] = None;
+        // If this fails, the next call tries again.
+        drop(self.control(Control::Sentinel));
+        true
     }
 
     /// Frees the cached pages that are not in use.

@@ -43,7 +43,8 @@ impl SqlSession {
 
     /// Makes later statements see the schemas as they are now.
     pub(super) fn refresh_schemas(&mut self) {
-        if self.connection.refresh_schemas() {
+        let has_changed = self.connection.refresh_schemas();
+        if self.connection.take_expiry() || has_changed {
             self.statements.clear();
         }
     }

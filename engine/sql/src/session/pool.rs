@@ -193,14 +193,14 @@ impl SqlSession {
         session.settings = authorizer::settings(connection.sqlite());
         session.cache_size = authorizer::cache_size(connection.sqlite());
         session.postponed = connection.stopper().tracker.take_postponed();
-        let was_borrowed = std::mem::take(&mut self.was_borrowed);
+        self.was_borrowed = false;
         let now = Instant::now();
         self.cached_since = Some(now);
         if self.in_transaction() || self.cursor.is_some() {
             return IdleSession::Connected(self);
         }
-        // What a borrower has left is not for the next one, who may be another caller.
-        if self.was_exposed || was_borrowed && self.connection.has_own_state() {
+        // What a closure has left is not for the next one.
+        if self.was_exposed || self.serves_closures && self.connection.has_own_state() {
             return IdleSession::Bare(self.session);
         }
         if !self.session.pool.is_shared() || self.connection.has_own_state() {

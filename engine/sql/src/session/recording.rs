@@ -97,8 +97,12 @@ impl Recording {
                 .1
                 .saturating_add_unsigned(counts.changes),
         };
+        let is_standalone = matches!(work, Work::Batch(batch) if batch.is_standalone);
         connection.set_counts(SessionCounts {
-            last_insert_rowid: counts.last_insert_rowid,
+            last_insert_rowid: match counts.last_insert_rowid {
+                0 if is_standalone => counts::UNSET.last_insert_rowid,
+                rowid => rowid,
+            },
             changes: (counts.changes.cast_signed(), total_changes),
         });
         Some(match progress {

@@ -121,7 +121,7 @@ impl Statements {
     /// Takes the first statement of exactly this text, which starts at `from` in its script.
     pub(super) fn take(&mut self, origin: Origin, text: &str, from: usize) -> Option<Ready> {
         let (key, entry) = match origin {
-            Origin::Text if text.len() > TEXT_BYTES_MAX => return None,
+            Origin::Text if from + text.len() > TEXT_BYTES_MAX => return None,
             Origin::Text => self.texts.take(text)?,
             Origin::Prepared => self.prepared.take(text)?,
         };
@@ -137,7 +137,7 @@ impl Statements {
         from: usize,
     ) -> Ready {
         let key = match origin {
-            Origin::Text => (text.len() <= TEXT_BYTES_MAX).then_some(text),
+            Origin::Text => (from + text.len() <= TEXT_BYTES_MAX).then_some(text),
             Origin::Prepared => Some(&text[..length]),
         };
         self.ready(origin, key.map(Arc::from), (statement, length), from)

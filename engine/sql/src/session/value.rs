@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ringlite_replica::Positions;
 use ringlite_replica::request::{Batch, SessionCounts, SessionOptions};
 use ringlite_statistics::Postponed;
 
@@ -22,13 +23,15 @@ pub(crate) struct Session {
     pub(super) access: Option<Access>,
     pub(super) permissions: PermissionChecks,
     /// While it has a connection, that has the current values of these three.
-    pub(super) settings: Settings,
+    pub(crate) settings: Settings,
     pub(super) cache_size: Option<i64>,
     pub(super) counts: SessionCounts,
     pub(super) configuration: Configuration,
     pub(crate) prepared: PreparedTexts,
     /// Its statement that waits for the write lock.
     pub(crate) postponed: Option<Postponed>,
+    /// The snapshots that its request has read before it had to wait for the write lock.
+    pub(crate) earlier_snapshots: Positions,
     /// If the rows of its run count in the memory budget: those that are not delivered yet.
     pub(crate) rows_memory: Option<Reservation>,
 }
@@ -50,6 +53,7 @@ impl Session {
             configuration: Configuration::default(),
             prepared: PreparedTexts::new(),
             postponed: None,
+            earlier_snapshots: Positions::default(),
             rows_memory: None,
         })
     }

@@ -197,3 +197,49 @@ fn captured_writes_commit_after_query_only_was_switched_on() {
     assert_eq!(count(&mut sql, "t"), Value::Integer(1));
     assert_eq!(first_value(&mut sql, SESSION, "PRAGMA query_only"), "1");
 }
+
+#[test]
+fn a_schema_change_that_was_rolled_back_leaves_no_statement_behind() {
+    for end in ["ROLLBACK", "ROLLBACK TO start; COMMIT"] {
+        let (_directory, mut sql) = two_sessions();
+        let prepare = || Work::Prepare {
+            sql: "SELECT added FROM log".into(),
+            allow_tail: false,
+        };
+        write_as(
+            &mut sql,
+            SESSION,
+            "SAVEPOINT start; ALTER TABLE log ADD added",
+        );
+        assert!(matches!(run(&mut sql, prepare()), Outcome::Reply(_)));
+        write_as(&mut sql, SESSION, end);
+        let outcome = run_as(&mut sql, OTHER, prepare());
+        assert!(matches!(outcome, Outcome::Failed(_)), "{end}: {outcome:?}");
+    }
+}
+
+#[test]
+fn a_borrowed_transaction_that_ends_keeps_the_temporary_tables_of_its_session() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(
+        &mut sql,
+        SESSION,
+        "CREATE TEMP TABLE own (a); BEGIN IMMEDIATE",
+    );
+    let request = RequestId {
+        session: SESSION,
+        serial: 1,
+    };
+    let (back, returned) = flume::unbounded();
+    drop(sql.lend(request, MayWrite::Anywhere, &back).ok().unwrap());
+    let Ok(workers::WorkerEvent::Returned(returned)) = returned.try_recv() else {
+        panic!("the connection is returned");
+    };
+    assert!(
+        !sql.take_back(returned)
+            .unwrap()
+            .connection_state
+            .in_transaction
+    );
+    assert_eq!(count(&mut sql, "own"), Value::Integer(0));
+}

@@ -105,3 +105,25 @@ fn a_write_whose_rows_are_too_large_changes_nothing() {
     );
     assert_eq!(count(&mut sql, "log"), Value::Integer(0));
 }
+
+#[test]
+fn a_reply_depends_on_what_its_request_has_read_before_it_waited_for_the_lock() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(&mut sql, OTHER, "INSERT INTO log VALUES (1)");
+    let read = sql.database(id(1)).unwrap().commit_point().position;
+    let texts = [
+        "PRAGMA query_only = ON",
+        "SELECT * FROM log",
+        "DELETE FROM log",
+    ];
+    let waiting = RequestId {
+        session: SESSION,
+        serial: 1,
+    };
+    let first = sql.run(waiting, Work::Batch(request(&texts)), MayWrite::No);
+    let Outcome::NeedsWriteLock(rest) = first.outcome else {
+        panic!("{first:?}");
+    };
+    let last = sql.run(waiting, rest, MayWrite::Anywhere);
+    assert_eq!(last.connection_state.snapshots.get(id(1)), Some(read));
+}

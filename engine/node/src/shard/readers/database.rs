@@ -10,7 +10,7 @@ use ringlite_replica::{DatabaseId, Result};
 use ringlite_runtime::lock;
 use ringlite_sql::Access;
 use ringlite_sql::reader::{ReadStopper, Reader, ReaderPool, Spare};
-use ringlite_sql::settings::Environment;
+use ringlite_sql::settings::{Environment, Settings};
 
 use crate::shard::watches::Watch;
 
@@ -111,9 +111,10 @@ impl ReadDatabase {
         &self,
         read: RequestId,
         access: Option<Access>,
+        settings: &Settings,
     ) -> Result<(Reader, Running<'_>)> {
         self.is_used.store(true, Ordering::Relaxed);
-        let reader = self.pool.take(access)?;
+        let reader = self.pool.take(access, settings)?;
         let stopper = reader.stopper();
         lock(&self.running).push((stopper.clone(), read, Instant::now()));
         Ok((reader, Running(self, stopper)))

@@ -17,6 +17,10 @@ pub(super) enum Step {
     Append(Key, Element),
     /// With the list, if the client has received it.
     Read(Key, Option<Vec<Element>>),
+    Savepoint,
+    /// Undoes the appends since the last savepoint, which remains.
+    RollbackTo,
+    Release,
 }
 
 /// What the client knows about a transaction.
@@ -44,7 +48,7 @@ pub(super) struct Transaction {
 pub(super) enum Anomaly {
     /// A list has an element that no transaction has appended to it.
     Phantom,
-    /// A read or a final list has an element of an aborted transaction.
+    /// A read or a final list has an element of an aborted transaction, or one that was undone.
     AbortedRead,
     /// A final list lacks an element of a committed transaction.
     LostAppend,
@@ -68,8 +72,11 @@ pub(super) fn check(history: &[Transaction], lists: &Lists) -> Result<(), Findin
         predecessors: vec![Vec::new(); 2 * history.len()],
     };
     for (index, transaction) in history.iter().enumerate() {
-        let appends = transaction.appends();
-        checker.writers.extend(appends.map(|it| (it, index)));
+        for step in &transaction.steps {
+            if let Step::Append(key, element) = step {
+                checker.writers.insert((*key, *element), index);
+            }
+        }
     }
     checker.check_final_lists()?;
     for index in 0..history.len() {
@@ -85,12 +92,24 @@ pub(super) fn check(history: &[Transaction], lists: &Lists) -> Result<(), Findin
 }
 
 impl Transaction {
-    fn appends(&self) -> impl Iterator<Item = (Key, Element)> {
-        self.steps.iter().filter_map(|step| match step {
-            Step::Append(key, element) => Some((*key, *element)),
-            Step::Read(..) => None,
-        })
+    fn may_commit(&self, key: Key, element: Element) -> bool {
+        self.outcome != Outcome::Aborted && remaining_appends(&self.steps).contains(&(key, element))
     }
+}
+
+/// The appends that these steps have not undone.
+fn remaining_appends(steps: &[Step]) -> Vec<(Key, Element)> {
+    let (mut appends, mut savepoints) = (Vec::new(), Vec::new());
+    for step in steps {
+        match step {
+            Step::Append(key, element) => appends.push((*key, *element)),
+            Step::Read(..) => {}
+            Step::Savepoint => savepoints.push(appends.len()),
+            Step::RollbackTo => appends.truncate(savepoints[savepoints.len() - 1]),
+            Step::Release => savepoints.truncate(savepoints.len() - 1),
+        }
+    }
+    appends
 }
 
 struct Checker<'a> {
@@ -114,7 +133,7 @@ impl Checker<'_> {
     fn visible_writer(&self, key: Key, element: Element) -> Result<usize, Finding> {
         match self.writers.get(&(key, element)).copied() {
             None => Err((Anomaly::Phantom, Vec::new())),
-            Some(writer) if self.history[writer].outcome == Outcome::Aborted => {
+            Some(writer) if !self.history[writer].may_commit(key, element) => {
                 Err((Anomaly::AbortedRead, vec![writer]))
             }
             Some(writer) => Ok(writer),
@@ -139,12 +158,13 @@ impl Checker<'_> {
     /// A transaction with an unknown outcome has committed if any of its elements is in a list.
     fn check_appends(&self, index: usize) -> Result<(), Finding> {
         let transaction = &self.history[index];
-        let is_stored = |append| self.positions.contains_key(&append);
-        if transaction.outcome != Outcome::Committed && !transaction.appends().any(is_stored) {
+        let appends = remaining_appends(&transaction.steps);
+        let is_stored = |append| self.positions.contains_key(append);
+        if transaction.outcome != Outcome::Committed && !appends.iter().any(is_stored) {
             return Ok(());
         }
         let mut previous = HashMap::new();
-        for (key, element) in transaction.appends() {
+        for (key, element) in appends {
             let Some(position) = self.positions.get(&(key, element)) else {
                 return Err((Anomaly::LostAppend, vec![index]));
             };
@@ -158,18 +178,15 @@ impl Checker<'_> {
     /// Also adds the write-read and read-write dependencies. The reads of a transaction that has
     /// not committed count too: it must have seen a real state.
     fn check_reads(&mut self, index: usize) -> Result<(), Finding> {
-        let mut own = Lists::new();
-        for step in &self.history[index].steps {
-            let (key, seen) = match step {
-                Step::Read(key, Some(seen)) => (*key, seen),
-                Step::Read(_, None) => continue,
-                Step::Append(key, element) => {
-                    own.entry(*key).or_default().push(*element);
-                    continue;
-                }
+        let steps = &self.history[index].steps;
+        for (number, step) in steps.iter().enumerate() {
+            let &Step::Read(key, Some(ref seen)) = step else {
+                continue;
             };
+            let own = remaining_appends(&steps[..number]).into_iter();
+            let own = Vec::from_iter(own.filter(|it| it.0 == key).map(|it| it.1));
             let incompatible = || (Anomaly::IncompatibleOrder, vec![index]);
-            let seen = seen.strip_suffix(own.entry(key).or_default().as_slice());
+            let seen = seen.strip_suffix(own.as_slice());
             let seen = seen.ok_or_else(incompatible)?;
             let mut last_writer = index;
             for element in seen {
@@ -287,6 +304,30 @@ mod tests {
         let history = [aborted, run(Committed, &[read(X, &[1])])];
         assert_eq!(anomaly(&history[..1], &[1], &[]), expected);
         assert_eq!(anomaly(&history, &[], &[]), expected);
+    }
+
+    #[test]
+    fn a_rollback_to_a_savepoint_undoes_only_the_later_appends() {
+        use Step::{Release, RollbackTo, Savepoint};
+        let undone = [
+            Savepoint,
+            Append(X, 2),
+            Savepoint,
+            Release,
+            read(X, &[1, 2]),
+            RollbackTo,
+        ];
+        let ending_with = |last| {
+            [run(
+                Committed,
+                &[&[Append(X, 1)], &undone[..], &[last]].concat(),
+            )]
+        };
+        let history = ending_with(read(X, &[1]));
+        assert_eq!(anomaly(&history, &[1], &[]), None);
+        assert_eq!(anomaly(&history, &[1, 2], &[]), Some(Anomaly::AbortedRead));
+        assert_eq!(anomaly(&history, &[], &[]), Some(Anomaly::LostAppend));
+        assert!(anomaly(&ending_with(read(X, &[1, 2])), &[1], &[]).is_some());
     }
 
     #[test]

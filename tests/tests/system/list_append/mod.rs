@@ -1,5 +1,6 @@
 //! Transactions are atomic and strictly serialisable over dqlite's protocol, Hrana and rqlite's
-//! API, under cancellations, idle timeouts, kills and leadership transfers.
+//! API, under cancellations, idle timeouts, kills and leadership transfers. Some have savepoints,
+//! an attached database or an idempotency key.
 //!
 //! `LIST_APPEND_ROUNDS` sets how often each fault happens. `LIST_APPEND_SEED` chooses the
 //! transactions, but not their timing.
@@ -18,12 +19,12 @@ use ringlite::{Client, ClientError, ClientOptions, Value};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};
 
-use self::history::{Element, Lists, Outcome, Step, Transaction};
-use self::protocols::{Caller, Failure, Protocol};
+use self::history::{Element, Key, Lists, Outcome, Step, Transaction};
+use self::protocols::{Caller, Failure, Plan, Protocol};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
-/// The default database of the HTTP endpoints.
-const DATABASE: &str = "main.db";
+/// The first has the lists with even keys, and the second those with odd keys.
+const DATABASES: [&str; 2] = ["even", "odd"];
 const NODES: usize = 3;
 const PROTOCOLS: [Protocol; 3] = [Protocol::Dqlite, Protocol::Hrana, Protocol::Rqlite];
 const CLIENTS_PER_PROTOCOL: usize = 2;
@@ -61,36 +62,72 @@ impl Drop for EndOnDrop<'_> {
 }
 
 impl Workload {
-    /// Most transactions read first. The node learns that they then write, and reserves the lock.
-    fn plan(&self, random: &mut Rng) -> (Vec<Step>, Vec<String>) {
+    fn plan(&self, protocol: Protocol, random: &mut Rng) -> (Vec<Step>, Plan) {
+        let home = random.u64(..2);
+        // A transaction of rqlite's API begins before its first statement, and so cannot attach.
+        let attaches = !matches!(protocol, Protocol::Rqlite) && random.u8(..3) == 0;
         let plan_step = |number| {
             let first_key = self.last_element.load(SeqCst) / APPENDS_PER_KEY;
             let key = first_key + random.u64(..ACTIVE_KEYS);
-            let condition = match random.u8(..8) {
-                0 if number > 0 => SLOW_CONDITION,
-                _ => "true",
+            let key = if attaches { key } else { key / 2 * 2 + home };
+            let table = if key % 2 == home {
+                "lists"
+            } else {
+                "other.lists"
             };
-            if random.u8(..10) < if number == 0 { 8 } else { 4 } {
-                let list = format!("(SELECT list FROM lists WHERE key = {key})");
-                let sql = format!("SELECT coalesce({list}, '') WHERE {condition}");
-                return (Step::Read(key, None), sql);
-            }
-            let element = self.last_element.fetch_add(1, SeqCst) + 1;
-            let sql = format!(
-                "INSERT INTO lists SELECT {key}, ' {element}' WHERE {condition} \
-                 ON CONFLICT DO UPDATE SET list = list || excluded.list"
-            );
-            (Step::Append(key, element), sql)
+            self.plan_step(number, key, table, random)
         };
-        (0..4).map(plan_step).collect()
+        let mut steps = Vec::from_iter((0..4).map(plan_step));
+        let has_savepoint = random.u8(..3) == 0;
+        if has_savepoint {
+            let start = random.usize(..steps.len());
+            let end = match random.u8(..3) {
+                0 => (Step::Release, "RELEASE part".to_owned()),
+                _ => (Step::RollbackTo, "ROLLBACK TO part".to_owned()),
+            };
+            steps.insert(random.usize(start + 1..=steps.len()), end);
+            steps.insert(start, (Step::Savepoint, "SAVEPOINT part".to_owned()));
+        }
+        let accepts_key = match protocol {
+            Protocol::Dqlite => false,
+            Protocol::Hrana => !attaches && !has_savepoint,
+            Protocol::Rqlite => true,
+        };
+        let (steps, statements) = steps.into_iter().unzip();
+        let plan = Plan {
+            database: DATABASES[home as usize],
+            attached: attaches.then_some(DATABASES[1 - home as usize]),
+            idempotency_key: (accepts_key && random.bool()).then(|| random.u64(..)),
+            statements,
+        };
+        (steps, plan)
+    }
+
+    /// Most transactions read first. The node learns that they then write, and reserves the lock.
+    fn plan_step(&self, number: u8, key: Key, table: &str, random: &mut Rng) -> (Step, String) {
+        let condition = match random.u8(..8) {
+            0 if number > 0 => SLOW_CONDITION,
+            _ => "true",
+        };
+        if random.u8(..10) < if number == 0 { 8 } else { 4 } {
+            let list = format!("(SELECT list FROM {table} WHERE key = {key})");
+            let sql = format!("SELECT coalesce({list}, '') WHERE {condition}");
+            return (Step::Read(key, None), sql);
+        }
+        let element = self.last_element.fetch_add(1, SeqCst) + 1;
+        let sql = format!(
+            "INSERT INTO {table} SELECT {key}, ' {element}' WHERE {condition} \
+             ON CONFLICT DO UPDATE SET list = list || excluded.list"
+        );
+        (Step::Append(key, element), sql)
     }
 
     fn transact(&self, protocol: Protocol, random: Rng) {
         let mut caller = Caller::new(&self.addresses, random);
         while !self.has_ended.load(SeqCst) {
-            let (mut steps, statements) = self.plan(&mut caller.random);
+            let (mut steps, plan) = self.plan(protocol, &mut caller.random);
             let start = self.start.elapsed();
-            let (outcome, cause) = match caller.run(protocol, &statements) {
+            let (outcome, cause) = match caller.run(protocol, &plan) {
                 Ok(()) | Err(Failure::ResultLost) => (Outcome::Committed, String::new()),
                 Err(Failure::Aborted(cause)) => (Outcome::Aborted, cause),
                 Err(Failure::Unknown(cause)) => (Outcome::Unknown, cause),
@@ -108,7 +145,7 @@ impl Workload {
                 outcome,
                 start,
                 end,
-                note: format!("{protocol:?} {cause}"),
+                note: format!("{protocol:?} {plan:?} {cause}"),
             });
             thread::sleep(Duration::from_millis(caller.random.u64(..20)));
         }
@@ -123,7 +160,7 @@ impl Workload {
             while !self.has_ended.load(SeqCst) {
                 let commits = self.commits_in(0);
                 thread::sleep(pause_max.mul_f64(random.f64()));
-                client.stop_writer(DATABASE)?;
+                client.stop_writer(random.choice(DATABASES).unwrap())?;
                 self.cancellations.fetch_add(1, SeqCst);
                 pause_max = match self.commits_in(0) == commits {
                     true => pause_max + CANCEL_PAUSE_MAX,
@@ -176,8 +213,8 @@ fn final_lists(cluster: &mut LocalCluster) -> Lists {
     cluster.kill_all();
     (1..=NODES).for_each(|id| cluster.start_node(id).unwrap());
     let read = |client: &mut Client| client.query("SELECT key, list FROM lists", &[]);
-    let rows = scene::persist(&cluster.addresses(), DATABASE, read).rows;
-    let lists = rows.iter().map(|row| match row.as_slice() {
+    let rows = DATABASES.map(|name| scene::persist(&cluster.addresses(), name, read).rows);
+    let lists = rows.iter().flatten().map(|row| match row.as_slice() {
         [Value::Integer(key), Value::Text(list)] => (key.cast_unsigned(), parse(list)),
         _ => panic!("{row:?}"),
     });
@@ -200,7 +237,9 @@ fn histories_under_faults_have_no_anomaly() {
         has_ended: AtomicBool::default(),
     };
     let schema = "CREATE TABLE IF NOT EXISTS lists (key INTEGER PRIMARY KEY, list TEXT)";
-    scene::persist(&workload.addresses, DATABASE, |it| it.execute(schema, &[]));
+    for name in DATABASES {
+        scene::persist(&workload.addresses, name, |it| it.execute(schema, &[]));
+    }
     let mut random = Rng::with_seed(process::size("LIST_APPEND_SEED", 1) as u64);
     thread::scope(|scope| {
         let _end = EndOnDrop(workload);

@@ -8,15 +8,32 @@ use ringlite::{Client, ClientOptions};
 use serde_json::{Value, json};
 use ureq::Agent;
 
-use super::{DATABASE, IDLE_TIMEOUT};
+use super::IDLE_TIMEOUT;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const BEGINS: [&str; 5] = [
+    "SAVEPOINT whole",
+    "BEGIN",
+    "BEGIN",
+    "BEGIN",
+    "BEGIN IMMEDIATE",
+];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protocol {
     Dqlite,
     Hrana,
     Rqlite,
+}
+
+/// A transaction, without the statements that begin and end it.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) database: &'static str,
+    /// The database that it attaches as `other`.
+    pub(super) attached: Option<&'static str>,
+    pub(super) idempotency_key: Option<u64>,
+    pub(super) statements: Vec<String>,
 }
 
 /// Why a transaction was not acknowledged.
@@ -31,6 +48,8 @@ pub(super) struct Caller<'a> {
     addresses: &'a [String],
     pub(super) random: Rng,
     agent: Agent,
+    /// Replaces the timeout of the next HTTP request.
+    next_timeout: Option<Duration>,
     /// The first value of each statement that has succeeded, if that is a string.
     pub(super) results: Vec<Option<String>>,
 }
@@ -46,30 +65,64 @@ impl<'a> Caller<'a> {
     pub(super) fn new(addresses: &'a [String], random: Rng) -> Self {
         let configuration = Agent::config_builder()
             .http_status_as_error(false)
-            .proxy(None)
-            .timeout_global(Some(REQUEST_TIMEOUT));
+            .proxy(None);
         Self {
             addresses,
             random,
             agent: configuration.build().into(),
+            next_timeout: None,
             results: Vec::new(),
         }
     }
 
     /// Runs the statements as one transaction, up to the first error.
-    pub(super) fn run(&mut self, protocol: Protocol, statements: &[String]) -> Result<(), Failure> {
-        self.results.clear();
-        let begins = ["BEGIN", "BEGIN", "BEGIN", "BEGIN IMMEDIATE"];
-        let mut framed = vec![begins[self.random.usize(..begins.len())]];
-        framed.extend(statements.iter().map(String::as_str).chain(["COMMIT"]));
-        let result = match protocol {
-            Protocol::Dqlite => self.over_dqlite(&framed),
-            Protocol::Hrana => self.over_hrana(&framed),
-            Protocol::Rqlite => return self.over_rqlite(statements),
+    pub(super) fn run(&mut self, protocol: Protocol, plan: &Plan) -> Result<(), Failure> {
+        // A key is only for a transaction from `BEGIN` to `COMMIT`.
+        let begins = &BEGINS[usize::from(plan.idempotency_key.is_some())..];
+        let attach = plan
+            .attached
+            .map(|name| format!("ATTACH '{name}' AS other"));
+        let mut framed = Vec::from_iter(attach.as_deref());
+        framed.extend(self.random.choice(begins));
+        let prologue = framed.len();
+        framed.extend(plan.statements.iter().map(String::as_str).chain(["COMMIT"]));
+        let attempt = |caller: &mut Self| {
+            caller.results.clear();
+            let result = match protocol {
+                Protocol::Dqlite => caller.over_dqlite(plan, &framed),
+                Protocol::Hrana => caller.over_hrana(plan, &framed),
+                Protocol::Rqlite => return caller.over_rqlite(plan),
+            };
+            caller.results.drain(..caller.results.len().min(prologue));
+            result
         };
-        // The first result is that of the BEGIN.
-        self.results.drain(..self.results.len().min(1));
-        result
+        match plan.idempotency_key {
+            Some(_) => self.repeat(attempt),
+            None => attempt(self),
+        }
+    }
+
+    /// Sends a request with a key several times, whatever its responses are. Only one attempt may
+    /// take effect. The client often abandons the first one.
+    fn repeat(
+        &mut self,
+        attempt: impl Fn(&mut Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (mut outcome, mut results) = (Err(Failure::Aborted(String::new())), Vec::new());
+        if self.random.bool() {
+            self.next_timeout = Some(Duration::from_millis(self.random.u64(1..20)));
+        }
+        for _ in 0..self.random.usize(2..=3) {
+            match (attempt(self), &outcome) {
+                (Ok(()), _) => (outcome, results) = (Ok(()), self.results.clone()),
+                (lost @ Err(Failure::ResultLost), Err(_)) => outcome = lost,
+                // A later failure does not rule out that an earlier attempt commits.
+                (failed, Err(Failure::Aborted(_))) => outcome = failed,
+                _ => {}
+            }
+        }
+        self.results = results;
+        outcome
     }
 
     /// Some pauses end at about the time at which the node rolls an idle transaction back.
@@ -81,13 +134,13 @@ impl<'a> Caller<'a> {
     }
 
     /// After an error, closing the connection rolls the transaction back.
-    fn over_dqlite(&mut self, statements: &[&str]) -> Result<(), Failure> {
+    fn over_dqlite(&mut self, plan: &Plan, statements: &[&str]) -> Result<(), Failure> {
         let options = ClientOptions {
             request_timeout: REQUEST_TIMEOUT,
             ..ClientOptions::default()
         };
         let client = Client::connect(self.addresses, options);
-        let client = client.and_then(|mut client| client.open(DATABASE).map(|()| client));
+        let client = client.and_then(|mut client| client.open(plan.database).map(|()| client));
         let mut client = client.map_err(|error| Failure::Aborted(error.to_string()))?;
         for &sql in statements {
             self.pause();
@@ -108,23 +161,31 @@ impl<'a> Caller<'a> {
     }
 
     /// Splits the transaction into requests at random, and sends each to any node.
-    fn over_hrana(&mut self, mut statements: &[&str]) -> Result<(), Failure> {
+    fn over_hrana(&mut self, plan: &Plan, mut statements: &[&str]) -> Result<(), Failure> {
         let (mut baton, mut result) = (Value::Null, Ok(()));
+        if plan.idempotency_key.is_some() {
+            return self.send_batch(plan, &mut baton, statements);
+        }
         while result.is_ok() && !statements.is_empty() {
             let count = [1, 1, 2, usize::MAX][self.random.usize(..4)].min(statements.len());
             let (batch, rest) = statements.split_at(count);
             self.pause();
-            (result, statements) = (self.send_batch(&mut baton, batch), rest);
+            (result, statements) = (self.send_batch(plan, &mut baton, batch), rest);
         }
         if !baton.is_null() {
             let close = json!({"baton": baton, "requests": [{"type": "close"}]});
-            drop(self.post("/v2/pipeline", &close));
+            drop(self.post(plan, &plan.hrana_path(), &close));
         }
         result
     }
 
     /// Each statement runs only if the one before has succeeded.
-    fn send_batch(&mut self, baton: &mut Value, statements: &[&str]) -> Result<(), Failure> {
+    fn send_batch(
+        &mut self,
+        plan: &Plan,
+        baton: &mut Value,
+        statements: &[&str],
+    ) -> Result<(), Failure> {
         let commits = statements.ends_with(&["COMMIT"]);
         let steps = statements.iter().enumerate().map(|(index, sql)| {
             let previous = index.checked_sub(1);
@@ -132,9 +193,12 @@ impl<'a> Caller<'a> {
             json!({"stmt": {"sql": sql}, "condition": condition})
         });
         let batch = json!({"type": "batch", "batch": {"steps": Vec::from_iter(steps)}});
-        let request = json!({"baton": baton, "requests": [batch]});
-        let response = self.post("/v2/pipeline", &request);
+        let mut requests = vec![batch];
+        requests.extend(plan.idempotency_key.map(|_| json!({"type": "close"})));
+        let request = json!({"baton": baton, "requests": requests});
+        let response = self.post(plan, &plan.hrana_path(), &request);
         let Response { status, body, .. } = response.map_err(|it| Failure::new(commits, it))?;
+        assert_ne!(body["code"], "PROTOCOL_ERROR", "{request}: {body}");
         *baton = body["baton"].clone();
         let results = body["results"][0]["response"]["result"]["step_results"].as_array();
         let results = results.into_iter().flatten();
@@ -153,9 +217,10 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn over_rqlite(&mut self, statements: &[String]) -> Result<(), Failure> {
+    fn over_rqlite(&mut self, plan: &Plan) -> Result<(), Failure> {
         self.pause();
-        let response = self.post("/db/request?transaction", &json!(statements));
+        let path = format!("/db/request?transaction&database={}", plan.database);
+        let response = self.post(plan, &path, &json!(plan.statements));
         let response = response.map_err(Failure::Unknown)?;
         let results = response.body["results"].as_array().into_iter().flatten();
         match (response.status, response.error_kind.as_str()) {
@@ -169,10 +234,15 @@ impl<'a> Caller<'a> {
         }
     }
 
-    fn post(&mut self, path: &str, body: &Value) -> Result<Response, String> {
+    fn post(&mut self, plan: &Plan, path: &str, body: &Value) -> Result<Response, String> {
         let address = &self.addresses[self.random.usize(..self.addresses.len())];
         let request = self.agent.post(format!("http://{address}{path}"));
-        let request = request.content_type("application/json");
+        let timeout = self.next_timeout.take().unwrap_or(REQUEST_TIMEOUT);
+        let request = request.config().timeout_global(Some(timeout)).build();
+        let mut request = request.content_type("application/json");
+        if let Some(key) = plan.idempotency_key {
+            request = request.header("Idempotency-Key", key);
+        }
         let describe = |error: ureq::Error| error.to_string();
         let mut response = request.send(body.to_string()).map_err(describe)?;
         let body = response.body_mut().read_to_string().map_err(describe)?;
@@ -182,6 +252,12 @@ impl<'a> Caller<'a> {
             error_kind: kind.map_or("", |it| it.to_str().unwrap()).to_owned(),
             body: serde_json::from_str(&body).unwrap_or(Value::String(body)),
         })
+    }
+}
+
+impl Plan {
+    fn hrana_path(&self) -> String {
+        format!("/hrana/{}/v2/pipeline", self.database)
     }
 }
 

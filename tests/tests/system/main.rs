@@ -66,6 +66,7 @@ mod restarts;
 mod restore;
 mod seccomp;
 mod secrets;
+mod session_isolation;
 mod session_state;
 mod shard_members;
 mod shards;

@@ -40,7 +40,7 @@ pub(super) fn options(statement_counts: impl Iterator<Item = usize>) -> String {
 }
 
 /// Those positions. There are none if the request is not a merged one.
-pub(super) fn starts(parameters: &Parameters) -> Vec<usize> {
+pub(super) fn starts(parameters: &Parameters) -> Box<[usize]> {
     let all = parameters
         .get(STARTS)
         .into_iter()

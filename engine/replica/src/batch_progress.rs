@@ -22,9 +22,6 @@ pub struct BatchProgress {
     pub answer_bytes: usize,
     /// Where the batch last began a transaction.
     pub transaction_start: Option<Box<BatchPosition>>,
-    /// The state that would end with the request: the text that has created each part, and the
-    /// error that it then gets.
-    pub leftovers: Vec<(usize, Error)>,
 }
 
 /// A [`BatchProgress`] to which a batch can return.

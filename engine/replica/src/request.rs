@@ -506,7 +506,7 @@ pub struct Batch {
     /// fails if it depends on state from before the request, or creates any for later ones.
     pub is_standalone: bool,
     /// If several such requests were merged: the positions at which the later ones start.
-    pub merged_at: Vec<usize>,
+    pub merged_at: Box<[usize]>,
     /// Whether a query whose rows are discarded still returns its columns.
     pub keeps_columns: bool,
     /// Whether the client may continue in another session, so that a final `PRAGMA foreign_keys`
@@ -531,12 +531,18 @@ impl Batch {
             is_chain: false,
             counts: None,
             is_standalone: false,
-            merged_at: Vec::new(),
+            merged_at: Box::default(),
             keeps_columns: false,
             leaves_marks: false,
             meter: None,
             progress: BatchProgress::default(),
         }
+    }
+
+    /// Whether it is about to start, in a session that may have served another client.
+    pub fn is_for_new_client(&self) -> bool {
+        let has_started = !self.progress.answers.is_empty() || self.progress.from > 0;
+        self.counts.is_some() || self.is_standalone && !has_started
     }
 }
 

@@ -169,7 +169,7 @@ impl Observed {
                     self.actions == 1 && pragma_name.eq_ignore_ascii_case("data_version");
                 self.has_untracked_pragma |= is_data_version
                     || self.subject == Some(Subject::OtherPragma)
-                        && pragmas::changes_session(pragma_name, pragma_value);
+                        && (is_temporary || pragmas::changes_session(pragma_name, pragma_value));
                 if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
                     self.switches_auto_vacuum_on =
                         Some(context.database_name.unwrap_or("main").into());

@@ -350,10 +350,10 @@ impl Sql {
             Work::Recorded(mut at) => (std::mem::replace(&mut at.work, Work::Abort), Some(*at)),
             work => (work, None),
         };
-        if let Work::Batch(batch) = &work
-            && let Some(session) = self.idle_value(request.session)
+        if matches!(&work, Work::Batch(batch) if batch.is_for_new_client())
+            && let Some(slot) = self.sessions.get_mut(&request.session)
         {
-            session.begin_batch(batch);
+            *slot = slot.take().map(IdleSession::for_new_client);
         }
         let mut session = (self.take_session(request.session))
             .map_err(|error| self.ended(request, Outcome::Failed(error)))?;

@@ -208,6 +208,11 @@ impl SessionConnection {
         self.joint.forbid_commits(false);
         // If even this fails, the connection has been invalidated, which ends its transaction.
         drop(self.roll_back());
+        self.count_no_changes();
+    }
+
+    /// For a write that has failed, although SQLite has not seen that.
+    pub(super) fn count_no_changes(&self) {
         let mut counts = self.counts();
         counts.changes.0 = 0;
         self.set_counts(counts);

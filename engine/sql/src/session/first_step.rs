@@ -159,6 +159,7 @@ impl SqlSession {
         if self.must_restart(statement, &stepped, takes_snapshots && is_recompiled)? {
             return Ok(None);
         }
+        count_changes(&self.connection, statement, is_captured.is_ok(), &stepped);
         let step = self.note_first_step(statement, stepped)?;
         self.after_step(statement, is_captured == Ok(true))?;
         if step == Step::Done {
@@ -244,11 +245,7 @@ impl SqlSession {
     ) -> Result<Step, Stop> {
         self.reads.note_statement(statement.control());
         self.deletion.note_statement(&self.connection, statement);
-        let has_run = stepped.is_ok() || !statement.is_expired();
         let stepped = stepped.map_err(|error| stop_of(statement, error));
-        if has_run && statement.is_write_of_rows() && !statement.explains() {
-            self.connection.change_counts().note_write();
-        }
         if stepped.is_ok() {
             self.session.permissions.note_used(statement);
             self.session
@@ -312,6 +309,24 @@ fn before_step(
         connection.use_own_changes()?;
     }
     Ok(is_captured)
+}
+
+/// After a write, SQLite's own `changes()` is the session's, unless the write has failed before
+/// SQLite could run it: in its preparation, or in a recompilation, which leaves the count alone.
+fn count_changes(
+    connection: &SessionConnection,
+    statement: &Statement,
+    was_prepared: bool,
+    stepped: &Result<Step, Error>,
+) {
+    if !statement.is_write_of_rows() || statement.explains() {
+        return;
+    }
+    if !was_prepared {
+        connection.count_no_changes();
+    } else if stepped.is_ok() || !statement.is_expired() {
+        connection.change_counts().note_write();
+    }
 }
 
 /// Binding can move the run to a worker, and so can the recompilation that some bindings cause.

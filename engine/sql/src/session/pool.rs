@@ -252,6 +252,18 @@ impl IdleSession {
         self.connected().is_some_and(has_state) || !self.value().has_initial_settings()
     }
 
+    /// A session without state is reused for other clients. They must not inherit what its last one
+    /// could do without: a `cache_size`, or an empty temporary database.
+    pub(crate) fn for_new_client(self) -> Self {
+        let has_own_state = |it: &SqlSession| it.connection.has_own_state();
+        let mut session = match self.connected().is_some_and(has_own_state) {
+            true => self.trim(),
+            false => self,
+        };
+        session.value_mut().cache_size = None;
+        session
+    }
+
     /// Drops the caches of its own connection, and closes that if the session would not notice.
     pub(crate) fn trim(self) -> Self {
         let Self::Connected(mut own) = self else {

@@ -214,7 +214,7 @@ pub(super) fn batch_reply(
 ) -> Reply {
     Reply::Batch {
         answers,
-        has_state: connection.has_own_state()
+        has_state: connection.is_irreplaceable()
             || authorizer::settings(connection.sqlite()) != Settings::NONE,
         counts: counts::or_zero(connection.counts()),
     }

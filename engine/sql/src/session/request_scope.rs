@@ -21,6 +21,9 @@ impl SqlSession {
     /// Precedes each text of a batch.
     pub(super) fn begin_request(&mut self, batch: &Batch) {
         let (index, progress) = (batch.progress.answers.len(), &batch.progress);
+        if index == 0 && progress.from == 0 {
+            self.session.leftovers.clear();
+        }
         let starts = index == 0 || batch.merged_at.contains(&index);
         if batch.is_standalone && starts && progress.from == 0 {
             self.set_counts(counts::UNSET);
@@ -28,24 +31,24 @@ impl SqlSession {
     }
 
     /// Follows each text, and records which one has created each part of the session's state.
-    pub(super) fn note_leftovers(&self, batch: &mut Batch) {
+    pub(super) fn note_leftovers(&mut self, batch: &Batch) {
         let (now, index) = (self.leftovers(batch), batch.progress.answers.len() - 1);
-        let earlier = std::mem::take(&mut batch.progress.leftovers);
+        let earlier = std::mem::take(&mut self.session.leftovers);
         for error in now {
             let known = earlier.iter().find(|(_, known)| *known == error);
             let origin = known.map_or(index, |(origin, _)| index.min(*origin));
-            batch.progress.leftovers.push((origin, error));
+            self.session.leftovers.push((origin, error));
         }
     }
 
     /// Fails the first statement whose state is left, if any, and returns whether there is one. The
     /// others may have committed, and keep their results unless the batch is one transaction.
-    pub(super) fn reject_leftovers(&self, batch: &mut Batch) -> bool {
-        if !batch.progress.leftovers.is_empty() {
+    pub(super) fn reject_leftovers(&mut self, batch: &mut Batch) -> bool {
+        if !self.session.leftovers.is_empty() {
             // A rollback may have removed some.
             self.note_leftovers(batch);
         }
-        let leftovers = std::mem::take(&mut batch.progress.leftovers);
+        let leftovers = std::mem::take(&mut self.session.leftovers);
         let Some((origin, error)) = leftovers.into_iter().min_by_key(|(origin, _)| *origin) else {
             return false;
         };

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::Positions;
-use ringlite_replica::request::{Batch, SessionCounts, SessionOptions};
+use ringlite_replica::request::{SessionCounts, SessionOptions};
+use ringlite_replica::{Error, Positions};
 use ringlite_statistics::Postponed;
 
 use super::configuration::Configuration;
@@ -32,6 +32,9 @@ pub(crate) struct Session {
     pub(crate) postponed: Option<Postponed>,
     /// The snapshots that its request has read before it had to wait for the write lock.
     pub(crate) earlier_snapshots: Positions,
+    /// The state that would end with its request: the text of the batch that has created each
+    /// part, and the error that this then gets.
+    pub(super) leftovers: Vec<(usize, Error)>,
     /// If the rows of its run count in the memory budget: those that are not delivered yet.
     pub(crate) rows_memory: Option<Reservation>,
 }
@@ -53,17 +56,10 @@ impl Session {
             configuration: Configuration::default(),
             prepared: PreparedTexts::new(),
             postponed: None,
+            leftovers: Vec::new(),
             earlier_snapshots: Positions::default(),
             rows_memory: None,
         })
-    }
-
-    /// A session without settings is reused for other clients, who must not inherit its hint.
-    pub(crate) fn begin_batch(&mut self, batch: &Batch) {
-        let has_started = !batch.progress.answers.is_empty() || batch.progress.from > 0;
-        if batch.counts.is_some() || batch.is_standalone && !has_started {
-            self.cache_size = None;
-        }
     }
 
     /// Whether all settings have the values of a new session.

@@ -95,7 +95,8 @@ fn a_failed_write_to_an_r_tree_leaves_no_snapshot() {
     for own_state in ["", "CREATE TEMP TABLE own (a)"] {
         let (_directory, mut sql) = two_sessions();
         let schema = "CREATE VIRTUAL TABLE area USING rtree(id, low, high);
-            CREATE TRIGGER placed AFTER INSERT ON t BEGIN INSERT INTO area VALUES (new.id, 1, 2); END";
+            CREATE TRIGGER placed AFTER INSERT ON t
+            BEGIN INSERT INTO area VALUES (new.id, 1, 2); END";
         write_as(&mut sql, SESSION, schema);
         write_as(&mut sql, SESSION, own_state);
         write_as(&mut sql, OTHER, "PRAGMA recursive_triggers = ON");
@@ -195,7 +196,9 @@ fn captured_writes_commit_after_query_only_was_switched_on() {
     let script = "BEGIN; INSERT INTO t (a) VALUES (1); PRAGMA query_only = ON; COMMIT";
     write_as(&mut sql, SESSION, script);
     assert_eq!(count(&mut sql, "t"), Value::Integer(1));
-    assert_eq!(first_value(&mut sql, SESSION, "PRAGMA query_only"), "1");
+    let rejected = first_value(&mut sql, SESSION, "DELETE FROM t");
+    assert!(rejected.contains("readonly"), "{rejected}");
+    assert_eq!(first_value(&mut sql, SESSION, "SELECT changes()"), "0");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn merged_requests_do_not_see_the_counts_of_each_other() {
         "INSERT INTO log VALUES (last_insert_rowid())",
     );
     let merged = Batch {
-        merged_at: vec![2],
+        merged_at: [2].into(),
         ..request(&[insert, follow, follow])
     };
     assert_eq!(failures(&mut sql, merged, "has no value"), (3, vec![2]));

@@ -41,6 +41,7 @@ impl SessionCounts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionReport {
     /// Increases with each run of the session, since its replies may be received in any order.
+    /// It is 0 in a reply that does not come from a run, which reports nothing.
     pub serial: u64,
     /// Its counts.
     pub counts: SessionCounts,

@@ -186,7 +186,9 @@ impl Clients {
         let (mut transaction, mut report) = (TransactionState::None, None);
         if let Some(session) = self.sessions.get_mut(&request.session) {
             session.held += 1;
-            (transaction, report) = (session.transaction_after(request), Some(session.report));
+            transaction = session.transaction_after(request);
+            // This reply does not wait for the session's runs, which may never commit.
+            report = Some(SessionReport::default());
             if session.unpark(request) {
                 self.freed.push_back(request.session);
             }

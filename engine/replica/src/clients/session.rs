@@ -341,8 +341,9 @@ impl Session {
             counts,
             has_private_state: match state.in_transaction {
                 true if continues && self.transaction.is_some() => had,
-                // A script may have created or dropped it before its BEGIN, or after that.
-                true => had || has_now,
+                // A script may have created or dropped it before its BEGIN, or after that. It may
+                // also have committed the state of an earlier transaction.
+                true => had || has_now || self.report.commits_private_state,
                 false => has_now,
             },
             commits_private_state: has_now,
@@ -414,5 +415,36 @@ fn may_be_script(work: &Work) -> bool {
         }),
         Work::Batch(_) => true,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringlite_raft::LogIndex;
+
+    use super::*;
+    use crate::request::{SessionCounts, SessionId};
+
+    #[test]
+    fn a_script_that_commits_an_object_and_drops_it_in_a_transaction_has_private_state() {
+        let mut session = Session::new(SessionOptions::HANDLE, DatabaseId(LogIndex(1)), 0);
+        // `BEGIN`, `CREATE TEMP TABLE t (a)`, and `COMMIT; BEGIN; DROP TABLE t`.
+        for (serial, was_outside, has_temporary_objects) in
+            [(1, true, false), (2, false, true), (3, true, false)]
+        {
+            let state = ConnectionState {
+                in_transaction: true,
+                was_outside,
+                has_temporary_objects,
+                counts: Some(SessionCounts::default()),
+                ..ConnectionState::default()
+            };
+            let request = RequestId {
+                session: SessionId(1),
+                serial,
+            };
+            session.ran(request, state, false, 0);
+            assert_eq!(session.report.has_private_state, serial == 3);
+        }
     }
 }

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use ringlite_raft::{NodeId, Term};
+use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::Input;
-use ringlite_replica::request::{Batch, BatchStatement, BatchUse, Request, SessionId, Work};
+use ringlite_replica::request::{
+    Batch, BatchStatement, BatchUse, Request, SessionId, SessionReport, Work,
+};
 
 use super::INSERT;
 use super::test_node::TestNode;
@@ -77,4 +79,15 @@ fn only_the_first_batch_of_a_transaction_needs_a_round() {
         session,
         "ROLLBACK; BEGIN; SELECT * FROM t"
     ));
+}
+
+#[test]
+fn an_immediate_reply_does_not_report_an_uncommitted_run() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let insert = node.execute(session, INSERT);
+    let index = Some(LogIndex::ZERO);
+    let (request, request_input) = node.new_request(session, Request::CatchUp { index });
+    node.handle_inputs([request_input]);
+    assert_eq!(node.answer(insert), None);
+    assert_eq!(node.reports[&request], Some(SessionReport::default()));
 }

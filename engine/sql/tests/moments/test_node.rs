@@ -14,8 +14,8 @@ use ringlite_vfs::{CommitPoint, Page, PageSize, Reach, VfsOptions};
 use ringlite_replica::deltas::{Bases, Reader};
 use ringlite_replica::driver::{STAGE_TIME_MAX_US, Step};
 use ringlite_replica::request::{
-    ConnectionState, MayWrite, Outcome, Ran, Replied, Reply, Request, RequestId, RowLimit,
-    SessionId, SessionOptions, Source, TransactionState, Work,
+    ConnectionState, MayWrite, Outcome, Ran, Reply, Request, RequestId, RowLimit, SessionId,
+    SessionOptions, SessionReport, Source, TransactionState, Work,
 };
 use ringlite_replica::{
     Config, DatabaseFile, DatabaseId, Driver, Effect, Error, Input, NodeAddress, Replica, Result,
@@ -59,6 +59,7 @@ pub(super) struct TestNode {
     pub(super) replies: BTreeMap<RequestId, Result<Reply>>,
     /// The transaction state that each reply has reported.
     pub(super) transactions: BTreeMap<RequestId, TransactionState>,
+    pub(super) reports: BTreeMap<RequestId, Option<SessionReport>>,
     pub(super) appends: Vec<Appended>,
     pub(super) sent: Vec<Message>,
     /// The same with their receivers, until a test takes them.
@@ -135,6 +136,7 @@ impl TestNode {
             data,
             replies: BTreeMap::new(),
             transactions: BTreeMap::new(),
+            reports: BTreeMap::new(),
             appends: Vec::new(),
             snapshots: Vec::new(),
             installing: None,
@@ -236,14 +238,10 @@ impl TestNode {
                 may_write,
             } => self.run(request, work, may_write),
             Effect::StopRun { session, reason } => self.sql.stop(session, reason),
-            Effect::Reply {
-                request,
-                replied: Replied {
-                    reply, transaction, ..
-                },
-            } => {
-                self.transactions.insert(request, transaction);
-                let before = self.replies.insert(request, reply);
+            Effect::Reply { request, replied } => {
+                self.transactions.insert(request, replied.transaction);
+                self.reports.insert(request, replied.report);
+                let before = self.replies.insert(request, replied.reply);
                 assert!(before.is_none(), "a second reply");
             }
             Effect::Send { to, message, .. } => {

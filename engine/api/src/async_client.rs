@@ -74,8 +74,8 @@ impl AsyncClient {
         Self(self.0.fork())
     }
 
-    /// Continues in a new session with the same PRAGMAs, like
-    /// [`Database::reset_session`](crate::Database::reset_session).
+    /// Rolls back any transaction, and continues in a new session with the same PRAGMAs. Call it
+    /// after an error with the code `CODE_STATE_LOST`.
     pub fn reset_session(&mut self) {
         self.0.reset();
     }

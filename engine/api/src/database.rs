@@ -91,14 +91,14 @@ impl Database {
         Self::new(self.session.fork(others))
     }
 
-    /// Gives this handle and its clones a new session, which has only their PRAGMAs and the
-    /// databases of [`Database::with_attached`]. It rolls back a transaction that `BEGIN` has
-    /// opened, cancels running statements, and does not block.
-    ///
-    /// Call it after an error with the code `CODE_STATE_LOST`, and then create the temporary
+    /// Call this after an error with the code `CODE_STATE_LOST`, and then create the temporary
     /// objects and attach the databases again.
+    ///
+    /// It gives this handle and its clones a new session, which has only their PRAGMAs and the
+    /// databases of [`Database::with_attached`]. It cancels running statements, and does not block.
+    /// It does nothing unless state is lost, so every clone that gets the error may call it.
     pub fn reset_session(&self) {
-        self.session.reset();
+        self.session.reset_if_lost();
     }
 
     /// The database's name.

@@ -64,7 +64,7 @@ impl Backend {
 
     pub(crate) fn reset(&mut self) {
         match self {
-            Self::Embedded(database, _) => database.reset_session(),
+            Self::Embedded(database, _) => database.session().reset(),
             Self::Network(session) => session.reset(),
         }
     }

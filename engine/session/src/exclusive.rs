@@ -84,7 +84,7 @@ impl ExclusiveSession {
         }
     }
 
-    /// Whether such state would have been lost, as far as that is known without a request.
+    /// Whether a session that has run its calls has ended, as far as is known without a request.
     pub fn is_lost(&self) -> bool {
         match &self.0 {
             Inner::Embedded(session) => {

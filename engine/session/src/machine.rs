@@ -112,9 +112,18 @@ impl ClientMachine {
         self.state.has_private_state()
     }
 
-    /// Fails if those are known to be lost.
-    pub(crate) fn check_private_state(&self, environment: &mut impl Environment) -> Result<()> {
-        self.state.check(environment.session(&self.carryover()))
+    /// Fails if those are known to be lost. `is_on_leader`: the transport's own node leads, so that
+    /// no other session than the transport's current one can be alive.
+    pub(crate) fn check_private_state(
+        &mut self,
+        environment: &mut impl Environment,
+        is_on_leader: bool,
+    ) -> Result<()> {
+        let session = environment.session(&self.carryover());
+        if session.is_some() || is_on_leader {
+            self.state.note_current(session);
+        }
+        self.state.check()
     }
 
     /// Whether these statements read counts that their session may not have.
@@ -134,6 +143,15 @@ impl ClientMachine {
         self.interrupt();
         self.reset_below = self.interrupted_below;
         (self.view, self.state, self.first_session) = (View::None, SessionState::default(), None);
+    }
+
+    /// Does that only if private state is lost, and returns whether it was.
+    pub(crate) fn reset_if_lost(&mut self) -> bool {
+        let is_lost = self.state.is_lost;
+        if is_lost {
+            self.reset();
+        }
+        is_lost
     }
 
     /// The transaction, as the caller has seen it.
@@ -243,7 +261,8 @@ impl ClientMachine {
                     match follow_up {
                         FollowUp::Probe(probe) => self.settings.note_probed(&probe, &batch.rows),
                         FollowUp::PrivateState => {
-                            self.state.note_queried(to, !batch.rows.is_empty());
+                            self.state
+                                .note_queried(to, call.number, &batch.rows.concat());
                         }
                         FollowUp::Replay(_) => {}
                     }
@@ -267,7 +286,8 @@ impl ClientMachine {
         if call.number >= self.reset_below {
             self.state.is_lost |= call.may_hide_private_state;
             if call.is_in_flight {
-                (self.state).presume(call.traits, call.member.is_some() && !call.may_commit);
+                let stays_in_transaction = call.member.is_some() && !call.may_commit;
+                (self.state).presume(call.traits, stays_in_transaction, self.order.next_number());
             }
         }
         self.order.remove(call.number, call.is_ordered, false);
@@ -303,7 +323,7 @@ impl ClientMachine {
             call.prevent_rerun(Error::interrupted())?;
         }
         self.state
-            .check(None)
+            .check()
             .or_else(|lost| call.prevent_rerun(lost))?;
         let pinned = member.map(|member| member.session);
         match (
@@ -363,7 +383,7 @@ impl ClientMachine {
     ) -> Result<Action> {
         self.state.move_to(Some(to));
         self.state
-            .check(None)
+            .check()
             .or_else(|lost| call.prevent_rerun(lost))?;
         call.has_connected = false;
         call.member = call.member.or(member);
@@ -471,7 +491,12 @@ impl ClientMachine {
                 report,
                 ..
             } => {
-                state.note_reply(to, call.traits, transaction, report);
+                state.note_reply(to, (call.number, call.traits), transaction, report);
+                // A rejection reports nothing, but a script may have run in part.
+                if call.traits.is_script && report.is_some_and(|it| it.serial == 0) {
+                    let stays_in_transaction = transaction == TransactionState::Open;
+                    state.presume(call.traits, stays_in_transaction, self.order.next_number());
+                }
                 !state.has_reports()
                     && state.commits_private_state()
                     && transaction == TransactionState::None
@@ -480,6 +505,9 @@ impl ClientMachine {
             Delivery::Lost { .. } => {
                 call.may_hide_private_state |=
                     call.traits.creates_private || is_member && state.commits_private_state();
+                // Only for a lone statement does the result show in time what has become of it.
+                let is_alone = !call.traits.is_script && !self.order.is_followed(call.number);
+                state.is_lost |= call.may_hide_private_state && call.may_commit && !is_alone;
                 false
             }
             _ => false,
@@ -495,7 +523,8 @@ impl ClientMachine {
                 report,
                 ..
             } => {
-                (self.state).note_reply(to, Traits::default(), TransactionState::Open, report);
+                let query = (call.number, Traits::default());
+                (self.state).note_reply(to, query, TransactionState::Open, report);
                 call.counts_checked_in = Some(to);
                 let checked = self.state.check_counts(&call.sql, &batch.rows.concat());
                 if let Err(error) = checked.or_else(|lost| call.prevent_rerun(lost)) {
@@ -574,13 +603,11 @@ impl ClientMachine {
         };
         let result = call.explain(conclusion.result);
         if call.may_hide_private_state && call.number >= self.reset_below {
-            let has_had_no_effect = match &result {
-                Err(Error::NotLeader { .. }) => true,
-                Err(Error::OutcomeUnknown) | Ok(_) => false,
-                Err(_) => !call.traits.is_script,
+            self.state.is_lost |= match &result {
+                // A retry that has run again has created the state in the new session.
+                Ok(_) => call.member.is_some() || !self.state.has_private_state(),
+                Err(error) => matches!(error, Error::OutcomeUnknown),
             };
-            // A retry that has run again has created the state in the new session.
-            self.state.is_lost |= !has_had_no_effect && !self.state.has_private_state();
         }
         let is_member = call.member.is_some();
         let state = match conclusion.state {

@@ -187,10 +187,25 @@ impl Session {
     /// Continues in a new session that has only the databases and PRAGMAs of this one. That rolls
     /// back its transaction, interrupts its calls, and ends its failure after a loss of state.
     pub fn reset(&self) {
-        self.calls.reset(|| {
-            self.close_locally();
-            self.remote.close();
+        self.calls.reset(|| self.close());
+    }
+
+    /// Does that only if private state is lost. Of the callers that have seen one loss, only the
+    /// first then resets the session.
+    pub fn reset_if_lost(&self) {
+        if self.check_private_state().is_ok() {
+            return;
+        }
+        self.calls.with(|machine| {
+            if machine.reset_if_lost() {
+                self.close();
+            }
         });
+    }
+
+    fn close(&self) {
+        self.close_locally();
+        self.remote.close();
     }
 
     /// Whether its calls may have created temporary objects or attached databases.
@@ -208,7 +223,7 @@ impl Session {
             mode: Mode::Async,
         };
         self.calls
-            .with(|machine| machine.check_private_state(&mut node))
+            .with(|machine| machine.check_private_state(&mut node, self.is_on_leader()))
     }
 
     /// Whether this node is the leader of its database.

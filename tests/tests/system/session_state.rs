@@ -106,7 +106,7 @@ fn dropped_objects_and_the_databases_of_a_handle_are_not_private_state() {
 }
 
 #[test]
-fn a_reset_ends_a_session_that_is_not_lost() {
+fn only_the_reset_of_an_unshared_session_ends_one_that_is_not_lost() {
     let cluster = Cluster::start(3);
     cluster.elect(0);
     for database in [cluster.handle(0), cluster.handle(1)] {
@@ -114,6 +114,8 @@ fn a_reset_ends_a_session_that_is_not_lost() {
             let script = "CREATE TEMP TABLE t (a); BEGIN; INSERT INTO p VALUES (1)";
             database.execute(script, ()).unwrap();
             database.reset_session();
+            assert!(database.in_transaction());
+            database.session().reset();
             assert!(!database.in_transaction());
             assert_eq!(counts(&database), (0, 0, 0));
         }

@@ -4,6 +4,7 @@ use ringlite_replica::request::Work;
 use ringlite_syntax::statement_text::{
     commits_open_transaction, controls_transaction, ends_transaction, first_keyword, is_script,
     is_single_read, may_commit, may_create_private_state, may_leave_transaction_open,
+    statement_texts,
 };
 use ringlite_syntax::tokens::is_one_of;
 
@@ -67,6 +68,8 @@ pub(super) struct Traits {
     pub(super) may_change_schema: bool,
     /// Whether it creates a temporary object, or attaches a database.
     pub(super) creates_private: bool,
+    /// Whether it does the latter.
+    pub(super) attaches: bool,
     pub(super) is_script: bool,
     pub(super) is_query: bool,
     pub(super) is_read: bool,
@@ -85,6 +88,8 @@ impl Traits {
         let is_query = matches!(work, Work::Query { .. });
         let may_change_schema =
             is_script || is_one_of(first_keyword(sql), &["CREATE", "DROP", "ATTACH", "DETACH"]);
+        let creates_private = may_change_schema && may_create_private_state(sql);
+        let is_attach = |statement| is_one_of(first_keyword(statement), &["ATTACH"]);
         Self {
             may_autocommit: may_commit(sql, false),
             may_commit_transaction: controls && may_commit(sql, true),
@@ -93,7 +98,8 @@ impl Traits {
             only_ends: ends && !is_script,
             commits: controls && commits_open_transaction(sql),
             may_change_schema,
-            creates_private: may_change_schema && may_create_private_state(sql),
+            creates_private,
+            attaches: creates_private && statement_texts(sql).any(is_attach),
             is_script,
             is_query,
             is_read: is_query && is_single_read(sql),

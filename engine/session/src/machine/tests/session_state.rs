@@ -141,20 +141,185 @@ fn the_state_of_a_transaction_is_lost_only_if_that_has_committed() {
 }
 
 #[test]
-fn a_write_whose_reply_is_lost_may_have_created_state() {
-    let script = "CREATE TABLE IF NOT EXISTS \"Temp\".t (a); DELETE FROM u";
-    for (sql, runs_again, is_lost) in [
-        (script, false, true),
-        (script, true, false),
-        ("ATTACH 'b' AS b; DELETE FROM u", false, true),
-        ("CREATE TABLE temp (temp); DELETE FROM u", false, false),
+fn a_script_whose_reply_is_lost_may_have_created_state() {
+    for (sql, is_lost) in [
+        (
+            "CREATE TABLE IF NOT EXISTS \"Temp\".t (a); DELETE FROM u",
+            true,
+        ),
+        ("ATTACH 'b' AS b; DELETE FROM u", true),
+        ("CREATE TABLE temp (temp); DELETE FROM u", false),
     ] {
         let mut client = Client::plain();
         let (mut call, _) = client.start(sql);
         client.lose_link(&mut call);
-        client.send(&mut call);
-        client.reports(1, runs_again, runs_again);
+        let action = client.next(&mut call);
+        assert_eq!(
+            matches!(action, Action::Return(Err(Error::OutcomeUnknown))),
+            is_lost
+        );
+        assert_eq!(client.fails(), is_lost, "{sql}");
+    }
+}
+
+#[test]
+fn a_lone_statement_whose_reply_is_lost_creates_its_state_again() {
+    let mut client = Client::plain();
+    let (mut call, _) = client.start(CREATE);
+    client.lose_link(&mut call);
+    client.send(&mut call);
+    client.reports(1, true, true);
+    client.reply(&mut call, Ok(Reply::Done), State::None);
+    client.result(&mut call).unwrap();
+    assert!(!client.fails());
+}
+
+#[test]
+fn a_call_does_not_run_again_behind_one_that_may_have_created_state() {
+    for first in [CREATE, &format!("{CREATE}; INSERT INTO log VALUES (1)")] {
+        let mut client = Client::plain();
+        let mut calls = [first, "DELETE FROM t"].map(|sql| client.start(sql).0);
+        calls.iter_mut().for_each(|call| client.lose_link(call));
+        let [first, second] = &mut calls;
+        if let Action::Send(dispatch) = client.next(first) {
+            client.machine.sent(first, dispatch.to);
+        }
+        let dispatch = client.send(second);
+        let tag = format!("{:?}", second.tag(&dispatch, None));
+        assert!(tag.contains("ResumeOnly"), "{tag}");
+    }
+}
+
+#[test]
+fn a_second_reset_for_one_loss_does_nothing() {
+    let mut client = Client::plain();
+    client.reports(1, true, true);
+    client.succeed(CREATE, State::None);
+    assert!(client.fails() && client.machine.reset_if_lost());
+    client.succeed("BEGIN", Begun);
+    assert!(!client.machine.reset_if_lost());
+    assert_eq!(client.machine.transaction(), TransactionStatus::Open);
+}
+
+#[test]
+fn state_on_another_node_is_lost_once_this_one_leads() {
+    struct Unopened;
+    impl Environment for Unopened {
+        fn session(&mut self, _: &Carryover) -> Option<Destination> {
+            None
+        }
+
+        fn now(&self) -> Instant {
+            Instant::now()
+        }
+    }
+    let mut client = Client::plain();
+    client.reports(1, true, true);
+    client.succeed(CREATE, State::None);
+    for is_on_leader in [false, true] {
+        let checked = client
+            .machine
+            .check_private_state(&mut Unopened, is_on_leader);
+        assert_eq!(checked.is_err(), is_on_leader);
+    }
+    assert!(client.machine.reset_if_lost());
+}
+
+#[test]
+fn only_a_later_call_shows_that_a_dropped_one_has_left_no_state() {
+    for has_later_call in [false, true] {
+        let mut client = Client::plain();
+        let [mut earlier, mut dropped] = [INSERT, CREATE].map(|sql| client.start(sql).0);
+        client.machine.abandon(&mut dropped);
+        client.reports(1, false, false);
+        client.reply(&mut earlier, Ok(Reply::Done), State::None);
+        client.result(&mut earlier).unwrap();
+        if has_later_call {
+            client.reports(3, false, false);
+            client.succeed(INSERT, State::None);
+        }
+        assert_eq!(client.fails(), !has_later_call);
+    }
+}
+
+#[test]
+fn state_that_a_script_has_dropped_after_its_begin_counts_until_the_commit() {
+    for (last, state) in [(INSERT, Open), ("COMMIT", State::None)] {
+        let mut client = Client::plain();
+        client.reports(1, false, false);
+        client.succeed(&format!("{CREATE}; BEGIN; DROP TABLE t"), Begun);
+        client.reports(2, false, false);
+        client.succeed(last, state);
+        client.machine.lose_transaction();
+        assert_eq!(client.fails(), state == Open);
+    }
+}
+
+#[test]
+fn a_rejection_reports_nothing_and_its_script_may_have_created_state() {
+    for (sql, is_lost) in [(CREATE, false), (&format!("{CREATE}; {INSERT}"), true)] {
+        let mut client = Client::plain();
+        client.reports(1, false, false);
+        client.succeed(INSERT, State::None);
+        client.report = Some(SessionReport::default());
+        (client.run(sql, Err(Error::write_lock_held()), State::None)).unwrap_err();
+        assert_eq!(client.machine.carryover().counts.last_insert_rowid, 1);
+        assert_eq!(client.fails(), is_lost, "{sql}");
+    }
+}
+
+#[test]
+fn a_count_that_has_arrived_too_late_for_the_new_session_is_not_read() {
+    let mut client = Client::plain();
+    client.reports(1, false, false);
+    client.succeed(INSERT, State::None);
+    let (mut late, _) = client.start(INSERT);
+    client.machine.state.move_to(Some(NEW));
+    client.reports(2, false, false);
+    client.reply(&mut late, Ok(Reply::Done), State::None);
+    client.result(&mut late).unwrap();
+    client.reachable.0 = NEW;
+    client.reports(1, false, false);
+    let mut call = client.issue(CHILD);
+    client.reply_to_query(&mut call, &[1, 1]);
+    assert_eq!(
+        client.result(&mut call).unwrap_err().code(),
+        ffi::SQLITE_ABORT
+    );
+}
+
+#[test]
+fn each_lost_count_fails_the_first_statement_that_reads_it() {
+    let mut client = Client::plain();
+    client.succeed(INSERT, State::None);
+    client.reachable.0 = NEW;
+    for (sql, fails) in [
+        (
+            &*format!("CREATE TRIGGER r AFTER INSERT ON t BEGIN {CHILD}; END"),
+            false,
+        ),
+        ("UPDATE t SET a = 1; SELECT changes()", false),
+        ("SELECT changes()", true),
+        ("UPDATE t SET a = 1; SELECT last_insert_rowid()", true),
+    ] {
+        let mut call = client.issue(sql);
+        client.reply_to_query(&mut call, &[0, 0]);
+        let action = client.next(&mut call);
+        assert_eq!(matches!(action, Action::Return(Err(_))), fails, "{sql}");
+        client.machine.abandon(&mut call);
+    }
+}
+
+#[test]
+fn the_attachments_under_a_leader_without_reports_count_only_after_an_attach() {
+    for (sql, is_lost) in [
+        (&*format!("{CREATE}; DROP TABLE t"), false),
+        ("ATTACH 'b' AS b", true),
+    ] {
+        let mut client = Client::plain();
+        let (mut call, _) = client.start(sql);
         client.reply(&mut call, Ok(Reply::Done), State::None);
+        client.reply_to_query(&mut call, &[0]);
         client.result(&mut call).unwrap();
         assert_eq!(client.fails(), is_lost, "{sql}");
     }

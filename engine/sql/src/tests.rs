@@ -491,7 +491,7 @@ fn each_session_counts_its_own_writes_on_the_shared_writer() {
 fn changes_in_a_write_reports_the_previous_write() {
     let (_directory, mut sql) = two_sessions();
     execute(&mut sql, "CREATE TABLE u (k, n)");
-    // The second statement runs on the shared writer, or on its session's own connection.
+    // The second statement runs in autocommit, or in a transaction.
     let upsert = |sql: &mut Sql, session, k: i64, between: &str| {
         let update = format!("UPDATE u SET n = n + 1 WHERE k = {k}");
         let insert = format!("INSERT INTO u SELECT {k}, 1 WHERE changes() = 0");
@@ -513,7 +513,7 @@ fn changes_in_a_write_reports_the_previous_write() {
     }
 }
 
-/// Like the replica, retries a write that cannot run on the shared writer.
+/// Like the replica, retries a write that has to wait for the write lock.
 fn write_with_retry(sql: &mut Sql, session: SessionId, statement: &str) -> Outcome {
     let mut work = Work::Execute(text(statement));
     for _ in 0..2 {

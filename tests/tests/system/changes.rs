@@ -385,7 +385,7 @@ fn capture_needs_every_member_to_understand_it() {
     );
 }
 
-/// The slow query keeps the first leader's shared writer open while the other node leads.
+/// The slow query keeps the first leader's connections open while the other node leads.
 #[test]
 fn a_returning_leader_captures_what_another_has_turned_on() {
     let (_directory, nodes) = start(3, &[]);

@@ -181,8 +181,7 @@ fn views_of_views_are_expanded_on_a_worker() {
     // It expands the view and generates no code for it, so SQLite calls no hook.
     let columns = node.query_off_core("PRAGMA table_info(v15)", &[]);
     assert_eq!(columns.len(), 1);
-    // A lone write is first compiled on the shared connection, where it cannot pause. This one
-    // fails after the view is expanded.
+    // This write fails after the view is expanded.
     node.client.execute("CREATE TABLE t (a)", &[]).unwrap();
     let insert = "INSERT INTO t SELECT a FROM v15, missing";
     let (inserted, [core, workers]) = node.measure(|client| client.execute(insert, &[]));

@@ -136,10 +136,7 @@ impl Caller {
             false => Err("the statement was stopped".into()),
         };
         compared.unwrap_or_else(|error| {
-            // In a trial, the planner compares samples only to estimate a cost.
-            if !watch.is_trial() {
-                watch.fail_comparison(&error.to_string());
-            }
+            watch.fail_comparison(&error.to_string());
             Ordering::Equal
         })
     }

@@ -2,10 +2,17 @@
 
 use super::*;
 
+/// Two sessions that share no connection, because their settings differ.
+fn two_connections() -> (tempfile::TempDir, Sql) {
+    let (directory, mut sql) = two_sessions();
+    write_as(&mut sql, OTHER, "PRAGMA cache_size = 100");
+    (directory, sql)
+}
+
 /// SQLite checks for a schema change only if a name is missing.
 #[test]
 fn a_statement_is_compiled_for_the_current_schema() {
-    let (_directory, mut sql) = two_sessions();
+    let (_directory, mut sql) = two_connections();
     execute(
         &mut sql,
         "CREATE TABLE u (k); CREATE INDEX of_log ON log (a)",
@@ -28,8 +35,6 @@ fn a_statement_is_compiled_for_the_current_schema() {
     ] {
         read(&mut sql);
         execute(&mut sql, change);
-        // This runs on the shared writer, so the session's connection does not notice the change.
-        write_as(&mut sql, OTHER, "INSERT INTO log VALUES (1)");
         let prepare = Work::Prepare {
             sql: statement.into(),
             allow_tail: false,
@@ -52,7 +57,7 @@ fn a_statement_is_compiled_for_the_current_schema() {
 /// SQLite uses the connection's cached schema.
 #[test]
 fn a_pragma_reports_the_current_schema() {
-    let (_directory, mut sql) = two_sessions();
+    let (_directory, mut sql) = two_connections();
     let keys = |sql: &mut Sql| {
         let source = text("PRAGMA foreign_key_list(child)");
         let limit = RowLimit::Whole { bytes_max: 9999 };
@@ -147,7 +152,7 @@ fn the_number_of_views_is_not_limited() {
 
 #[test]
 fn a_view_that_is_redefined_to_write_requests_the_write_lock() {
-    let (_directory, mut sql) = two_sessions();
+    let (_directory, mut sql) = two_connections();
     execute(&mut sql, "CREATE VIEW v AS SELECT 1 AS x");
     let mut read = |may_write| {
         let request = RequestId {
@@ -171,7 +176,7 @@ fn a_view_that_is_redefined_to_write_requests_the_write_lock() {
 /// A PRAGMA is recompiled for each run, and reaches the view only when it is stepped.
 #[test]
 fn a_pragma_that_turns_out_to_write_terminates() {
-    let (_directory, mut sql) = two_sessions();
+    let (_directory, mut sql) = two_connections();
     let schema = "CREATE VIEW v AS SELECT 1 AS rowid, 1 AS x FROM pragma_optimize;
                   CREATE VIRTUAL TABLE g USING fts4 (x, content=v)";
     write_as(&mut sql, SESSION, schema);
@@ -187,7 +192,7 @@ fn a_pragma_that_turns_out_to_write_terminates() {
 /// A cached statement runs again, on a connection that has not noticed the DROP.
 #[test]
 fn a_cached_statement_is_recompiled_after_another_sessions_schema_change() {
-    let (_directory, mut sql) = two_sessions();
+    let (_directory, mut sql) = two_connections();
     write_as(&mut sql, OTHER, "CREATE TABLE u (k)");
     for _ in 0..2 {
         write_as(&mut sql, OTHER, "CREATE INDEX of_u ON u (k)");

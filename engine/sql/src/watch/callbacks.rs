@@ -10,11 +10,6 @@ use rusqlite::ffi;
 use super::{Pauser, Watch};
 
 impl Watch {
-    /// Whether this is a compile on the event loop that cannot pause.
-    pub(in super::super) fn is_trial(&self) -> bool {
-        self.is_trial.load(Ordering::Relaxed)
-    }
-
     /// Moves the run off the event loop. Returns false if it cannot leave.
     pub(in super::super) fn leave_event_loop(&self) -> bool {
         while self.can_yield() && !self.is_off_loop() {
@@ -24,7 +19,7 @@ impl Watch {
             self.is_heavy.store(true, Ordering::Relaxed);
             self.pause();
         }
-        !self.is_trial() && self.may_leave.load(Ordering::Relaxed)
+        self.may_leave.load(Ordering::Relaxed)
     }
 
     /// Calls code that may depend on its thread, so that the run cannot pause meanwhile.

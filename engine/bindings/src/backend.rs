@@ -62,6 +62,13 @@ impl Backend {
         }
     }
 
+    pub(crate) fn has_lost_state(&mut self) -> bool {
+        match self {
+            Self::Embedded(database, _) => database.session().has_lost_state(),
+            Self::Network(session) => session.has_lost_state(),
+        }
+    }
+
     pub(crate) fn reset(&mut self) {
         match self {
             Self::Embedded(database, _) => database.session().reset(),

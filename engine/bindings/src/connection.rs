@@ -393,8 +393,12 @@ impl Connection {
         self.is_private = false;
     }
 
-    /// Rolls back, and continues in a new session that has only the PRAGMAs of this one.
+    /// After a loss of private state: rolls back, and continues in a new session that has only the
+    /// PRAGMAs of this one. Of the threads that have seen one loss, only the first does that.
     pub fn reset_session(&mut self, waiting: &mut Waiting) {
+        if !self.backend.has_lost_state() {
+            return;
+        }
         self.end_stream(waiting);
         self.rollback(waiting);
         self.backend.reset();

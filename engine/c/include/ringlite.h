@@ -298,7 +298,7 @@ int ringlite_rollback(const struct ringlite_connection *connection);
 
 // Rolls back any transaction, and starts a new session that has only the PRAGMAs of this one.
 // Call it after RINGLITE_ERROR with the SQLite code RINGLITE_CODE_STATE_LOST, and then create the
-// temporary objects and attach the databases again.
+// temporary objects and attach the databases again. It does nothing unless they are lost.
 int ringlite_reset_session(const struct ringlite_connection *connection);
 
 // Returns whether a transaction still needs a commit or rollback; false for NULL.

@@ -236,7 +236,7 @@ pub extern "C" fn ringlite_rollback(connection: Option<&Connection>) -> c_int {
 
 /// Rolls back any transaction, and starts a new session that has only the PRAGMAs of this one.
 /// Call it after RINGLITE_ERROR with the SQLite code RINGLITE_CODE_STATE_LOST, and then create the
-/// temporary objects and attach the databases again.
+/// temporary objects and attach the databases again. It does nothing unless they are lost.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_reset_session(connection: Option<&Connection>) -> c_int {
     call(|| {

@@ -350,11 +350,10 @@ class Connection:
         """Rolls back, and starts a new session that has only the PRAGMAs of this one.
 
         Call it after StateLostError, and then create the temporary objects and attach the databases
-        again.
+        again. It does nothing unless they are lost, since another thread may have called it first.
         """
         with self._turn():
-            Connection.rollback(self)
-            self._session.reset()
+            self._idle_session().reset()
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
         """Passes the text of each statement or script to a callback before it runs.

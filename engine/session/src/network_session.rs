@@ -86,6 +86,12 @@ impl NetworkSession {
         self.calls.reset(|| drop(self.transport.disconnect()));
     }
 
+    /// Whether its private state is known to be lost.
+    pub fn has_lost_state(&mut self) -> bool {
+        let check = |it: &mut ClientMachine| it.check_private_state(&mut self.transport, true);
+        self.calls.with(check).is_err()
+    }
+
     /// Whether its calls may have created temporary objects or attached databases.
     pub fn has_private_state(&self) -> bool {
         self.calls.has_private_state()

@@ -193,7 +193,7 @@ impl Session {
     /// Does that only if private state is lost. Of the callers that have seen one loss, only the
     /// first then resets the session.
     pub fn reset_if_lost(&self) {
-        if self.check_private_state().is_ok() {
+        if !self.has_lost_state() {
             return;
         }
         self.calls.with(|machine| {
@@ -201,6 +201,11 @@ impl Session {
                 self.close();
             }
         });
+    }
+
+    /// Whether its private state is known to be lost.
+    pub fn has_lost_state(&self) -> bool {
+        self.check_private_state().is_err()
     }
 
     fn close(&self) {

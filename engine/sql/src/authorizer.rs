@@ -110,7 +110,7 @@ pub(super) struct Observed {
     pub(super) optimize_all: Option<String>,
     /// One of its triggers calls `changes()` after a write by a trigger.
     pub(super) triggers_read_changes: bool,
-    /// It calls `changes()`, `last_insert_rowid()` or a similar function.
+    /// It reads `changes()`, `last_insert_rowid()` or another number that only its session has.
     pub(super) reads_counts: bool,
     /// The permissions that it needs.
     pub(super) needs: Needs,
@@ -158,7 +158,9 @@ impl Observed {
             }
             // Its value depends on the connection: it changes when other connections write.
             AuthAction::Read { table_name, .. } => {
-                self.has_untracked_pragma |= table_name.eq_ignore_ascii_case("pragma_data_version");
+                let is = |name: &str| table_name.eq_ignore_ascii_case(name);
+                self.has_untracked_pragma |= is("pragma_data_version");
+                self.reads_counts |= is("pragma_data_version") || is("pragma_cache_size");
             }
             AuthAction::Pragma {
                 pragma_name,
@@ -368,19 +370,19 @@ impl State {
     /// Records the permissions that an action needs. SQL that is compiled while a statement runs is
     /// checked immediately. Other SQL is checked by its [`Statement`](super::statement::Statement).
     fn note_needs(&mut self, context: &AuthContext<'_>) -> Result<(), Authorization> {
-        let Some(allowed) = &self.allowed else {
-            self.observed.needs.note(context);
-            return Ok(());
-        };
         // Applications send `PRAGMA optimize` when they disconnect, and it is only a hint. No other
         // action may be ignored: SQLite would still execute a DELETE.
         if let AuthAction::Pragma { pragma_name, .. } = context.action
             && pragma_name.eq_ignore_ascii_case("optimize")
-            && !allowed.may_optimize()
+            && (self.settings.is_query_only()
+                || self.allowed.as_ref().is_some_and(|it| !it.may_optimize()))
         {
             return Err(Authorization::Ignore);
         }
         self.observed.needs.note(context);
+        let Some(allowed) = &self.allowed else {
+            return Ok(());
+        };
         let checked = match self.call {
             // The permission `backup` covers the statements that make the copy.
             Call::Prepare | Call::Internal | Call::VacuumInto => Ok(()),

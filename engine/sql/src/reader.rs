@@ -156,17 +156,17 @@ impl Reader {
         }
     }
 
-    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. If `is_own`,
-    /// it may read the session's counters, such as `changes()`.
+    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. One that reads
+    /// a session's counters fails if it `is_final`, and is otherwise left to that session.
     pub fn query(
         &mut self,
         sql: &str,
         parameters: &[Value],
         bytes_max: usize,
         limits: &RunLimits,
-        is_own: bool,
+        is_final: bool,
     ) -> Result<Result<RowBatch, Error>, ReadFailure> {
-        let rows = self.gather(sql, parameters, limits, is_own, |bytes| {
+        let rows = self.gather(sql, parameters, limits, is_final, |bytes| {
             match bytes > bytes_max {
                 true => Err(Error::result_too_large()),
                 false => Ok(()),
@@ -199,14 +199,15 @@ impl Reader {
         sql: &str,
         parameters: &[Value],
         limits: &RunLimits,
-        is_own: bool,
+        is_final: bool,
         mut admit: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<Result<(RowBatch, usize), Error>, ReadFailure> {
         let session = &mut self.session;
         let arrange = |wanted: ExpectedParameters<'_>| match parameters.len() > wanted.parameters()
         {
             true => Err(too_many_parameters(wanted.parameters(), parameters.len()).into()),
-            false if !is_own && wanted.reads_counts() => Err(Stop::NeedsWriteLock),
+            false if wanted.reads_counts() && is_final => Err(has_no_session().into()),
+            false if wanted.reads_counts() => Err(Stop::NeedsWriteLock),
             false => Ok(Cow::Borrowed(parameters)),
         };
         let mut running = match session.start_rows(limits, sql, arrange) {
@@ -256,4 +257,10 @@ fn stopped_early<T>(stop: Stop) -> Result<Result<T, Error>, ReadFailure> {
         }
         Stop::Failed(error) => Ok(Err(error)),
     }
+}
+
+fn has_no_session() -> Error {
+    let what = "a read at this level has no last_insert_rowid(), changes() or data_version of its \
+                session: use the level linearizable";
+    Error::misuse(ffi::SQLITE_MISUSE, what)
 }

@@ -198,6 +198,10 @@ def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
         idle.reset_session()
         assert ids(idle) == ids(ringlite.connect(url)) == [1, 4]
         assert idle.execute("PRAGMA foreign_keys").fetchone() == (0,)
+        # Another thread that has seen the same loss resets it too, later.
+        idle.executescript("CREATE TEMP TABLE u (id); INSERT INTO u VALUES (5)")
+        idle.reset_session()
+        assert idle.execute("SELECT id FROM u").fetchall() == [(5,)]
 
 
 def test_tls_and_users(tmp_path: Path) -> None:

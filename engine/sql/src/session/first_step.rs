@@ -9,6 +9,7 @@ use rusqlite::ffi;
 use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
 use super::marks::Marks;
+use super::statistics::Statistics;
 use super::{
     Session, SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild,
     statistics,
@@ -143,6 +144,7 @@ impl SqlSession {
             statement.bind(parameters)?;
         }
         let is_captured = before_step(connection, &mut self.capture, statement);
+        let statistics = statistics::before_optimize(connection, statement);
         let recompilations = statement.recompilations();
         let (watch, is_costly) = (connection.watch(), statement.is_costly());
         let step =
@@ -161,7 +163,7 @@ impl SqlSession {
         }
         count_changes(&self.connection, statement, is_captured.is_ok(), &stepped);
         let step = self.note_first_step(statement, stepped)?;
-        self.after_step(statement, is_captured == Ok(true))?;
+        self.after_step(statement, is_captured == Ok(true), &statistics)?;
         if step == Step::Done {
             self.connection.end_implicit(statement, None)?;
         }
@@ -169,8 +171,13 @@ impl SqlSession {
     }
 
     /// Adds what has to commit with a statement that has made its changes.
-    fn after_step(&self, statement: &mut Statement, is_captured: bool) -> Result<(), Error> {
-        let mut added = statistics::after_step(&self.connection, statement);
+    fn after_step(
+        &self,
+        statement: &mut Statement,
+        is_captured: bool,
+        before: &Statistics,
+    ) -> Result<(), Error> {
+        let mut added = statistics::after_step(&self.connection, statement, before);
         if is_captured {
             added = added.and_then(|()| self.capture.after_step(statement));
         }
@@ -273,13 +280,13 @@ impl SqlSession {
         renewed
     }
 
-    /// A session with the same user and settings, which sees the newest snapshot.
+    /// A session with the same user, settings and counts, which sees the newest snapshot.
     fn connect_for_validation(&self) -> Result<Box<Self>, Error> {
         let own = &self.session;
         // A name that refers to a temporary table here may refer to a forbidden table there.
         let mut session = Session::new(Arc::clone(&own.pool), own.options, own.access.clone());
         session.settings = authorizer::settings(self.connection.sqlite());
-        session.cache_size = own.cache_size;
+        (session.cache_size, session.counts) = (own.cache_size, own.counts);
         // The run must not move to a worker while it opens a connection.
         self.connection.watch().set_committing(true);
         let newest = session.connect();

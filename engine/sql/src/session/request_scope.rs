@@ -42,22 +42,27 @@ impl SqlSession {
     }
 
     /// Fails the first statement whose state is left, if any, and returns whether there is one. The
-    /// others may have committed, and keep their results unless the batch is one transaction.
+    /// others may have committed, and keep their results unless its transaction is open.
     pub(super) fn reject_leftovers(&mut self, batch: &mut Batch) -> bool {
         if !self.session.leftovers.is_empty() {
             // A rollback may have removed some.
             self.note_leftovers(batch);
         }
         let leftovers = std::mem::take(&mut self.session.leftovers);
-        let Some((origin, error)) = leftovers.into_iter().min_by_key(|(origin, _)| *origin) else {
+        let Some((origin, mut error)) = leftovers.into_iter().min_by_key(|(origin, _)| *origin)
+        else {
             return false;
         };
         let answers = &mut batch.progress.answers;
+        if self.in_transaction() {
+            answers.truncate(origin + 1);
+        } else if let Error::Sqlite { message, .. } | Error::Misuse { what: message, .. } =
+            &mut error
+        {
+            message.push_str("; do not repeat other statements of this request, which have run");
+        }
         if !matches!(answers[origin].0, StatementResult::Failed(_)) {
             answers[origin].0 = StatementResult::Failed(error);
-        }
-        if batch.is_transaction {
-            answers.truncate(origin + 1);
         }
         true
     }

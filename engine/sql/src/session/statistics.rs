@@ -12,6 +12,20 @@ use crate::statement::Statement;
 
 const DEFENSIVE: DbConfig = DbConfig::SQLITE_DBCONFIG_DEFENSIVE;
 
+/// The rows of `sqlite_stat1`, if they were read and that table exists.
+pub(super) type Statistics = Option<Vec<Vec<String>>>;
+
+fn read(connection: &SessionConnection) -> Statistics {
+    let all = "SELECT tbl, idx, stat FROM main.sqlite_stat1 ORDER BY 1, 2";
+    connection.internal().texts(all).ok()
+}
+
+/// Clients send `PRAGMA optimize` often, and it analyzes an empty table each time. So it raises the
+/// version only if it has changed these rows. It never runs with attached databases.
+pub(super) fn before_optimize(connection: &SessionConnection, statement: &Statement) -> Statistics {
+    statement.optimizes().then(|| read(connection))?
+}
+
 /// Precedes the first step of a statement.
 pub(super) fn before_step(
     connection: &SessionConnection,
@@ -28,8 +42,13 @@ pub(super) fn before_step(
 pub(super) fn after_step(
     connection: &SessionConnection,
     statement: &Statement,
+    before: &Statistics,
 ) -> Result<(), Error> {
-    for schema in (statement.analyzed().iter()).filter(|_| !statement.explains()) {
+    let has_analyzed = !statement.analyzed().is_empty() && !statement.explains();
+    if !has_analyzed || before.is_some() && *before == read(connection) {
+        return Ok(());
+    }
+    for schema in statement.analyzed() {
         let (internal, schema) = (connection.internal(), quoted(schema));
         let pragma = format!("PRAGMA {schema}.schema_version");
         let next = (internal.number(&pragma)? as i32).wrapping_add(1);

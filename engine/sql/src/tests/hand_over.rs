@@ -246,3 +246,42 @@ fn a_borrowed_transaction_that_ends_keeps_the_temporary_tables_of_its_session() 
     );
     assert_eq!(count(&mut sql, "own"), Value::Integer(0));
 }
+
+#[test]
+fn optimize_commits_nothing_without_new_statistics_or_with_query_only() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(
+        &mut sql,
+        SESSION,
+        "INSERT INTO t (a) VALUES (1); DELETE FROM log; ANALYZE",
+    );
+    let position = |sql: &Sql| sql.database(id(1)).unwrap().commit_point().position;
+    let before = position(&sql);
+    write_as(&mut sql, SESSION, "PRAGMA optimize");
+    write_as(&mut sql, SESSION, "PRAGMA query_only = ON; PRAGMA optimize");
+    assert_eq!(position(&sql), before);
+}
+
+#[test]
+fn a_reader_does_not_report_counts_that_only_a_session_has() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(
+        &mut sql,
+        SESSION,
+        "CREATE VIEW latest AS SELECT last_insert_rowid()",
+    );
+    let database = sql.database(id(1)).unwrap();
+    database.show_committed(&database.commit_point()).unwrap();
+    let mut reader = reader::Reader::connect(id(1), database).unwrap();
+    for query in ["SELECT * FROM latest", "SELECT * FROM pragma_data_version"] {
+        let mut read = |is_final| reader.query(query, &[], 99, &RunLimits::default(), is_final);
+        assert!(
+            matches!(read(true), Ok(Err(Error::Misuse { .. }))),
+            "{query}"
+        );
+        assert!(
+            matches!(read(false), Err(reader::ReadFailure::Writes)),
+            "{query}"
+        );
+    }
+}

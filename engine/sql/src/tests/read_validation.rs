@@ -68,6 +68,19 @@ fn a_transaction_can_write_after_changes_to_rows_that_it_has_not_read() {
 }
 
 #[test]
+fn a_repeated_read_has_the_counts_of_its_session() {
+    let (_directory, mut sql) = sessions();
+    write_as(&mut sql, READS, "INSERT INTO u VALUES (4)");
+    begin(
+        &mut sql,
+        "SELECT a FROM u WHERE rowid = last_insert_rowid()",
+    );
+    write_as(&mut sql, OTHER, "INSERT INTO u VALUES (5)");
+    let written = ran(&mut sql, Work::Execute(text(INSERT)));
+    assert!(matches!(written.outcome, Outcome::Reply(_)), "{written:?}");
+}
+
+#[test]
 fn the_same_values_under_other_names_conflict() {
     let (_directory, mut sql) = sessions();
     begin(&mut sql, "SELECT * FROM u");

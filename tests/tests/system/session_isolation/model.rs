@@ -65,6 +65,13 @@ impl Model {
         rows.iter().map(|row| format!("{row:?}")).collect()
     }
 
+    fn is_query_only(&mut self) -> bool {
+        (self
+            .connection()
+            .pragma_query_value(None, "query_only", |row| row.get(0)))
+        .unwrap()
+    }
+
     pub(super) fn run(&mut self, statement: &Statement) -> Response {
         self.may_have_state |= statement.is_setting() || statement.starts_with(&PRIVATE);
         self.settings
@@ -79,8 +86,12 @@ impl Model {
         for sql in statement.parts() {
             self.reload_outside_snapshot();
             self.has_analyzed |= sql.contains("ANALYZE") || sql.contains("PRAGMA optimize");
-            // The default mask, and the bit for all tables.
-            let sql = sql.replace("PRAGMA optimize", "PRAGMA optimize(0x1fffe)");
+            let optimize = match sql.contains("PRAGMA optimize") && self.is_query_only() {
+                true => "PRAGMA nothing_at_all",
+                // The default mask, and the bit for all tables.
+                false => "PRAGMA optimize(0x1fffe)",
+            };
+            let sql = sql.replace("PRAGMA optimize", optimize);
             let sql = sql.replace(
                 "ATTACH '",
                 &format!("ATTACH '{}/", self.directory.display()),

@@ -10,6 +10,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 
 use super::connection::SessionConnection;
+use super::savepoint;
 use crate::authorizer::{self, Call};
 
 const INSERT: &str = "INSERT INTO main.sqlite_schema (type, name, tbl_name, rootpage, sql) \
@@ -36,6 +37,7 @@ pub(super) fn adopt_virtual_table(
             "the statement is not a CREATE VIRTUAL TABLE for {name}"
         )));
     }
+    savepoint::flush_virtual_tables(connection)?;
     let connection = connection.sqlite();
     let (adopted, _) = authorizer::observe(connection, Call::Internal, || {
         if connection.query_row(IS_TAKEN, [&name], |row| row.get(0))? {

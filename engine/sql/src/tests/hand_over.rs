@@ -159,6 +159,22 @@ fn new_statistics_reach_every_connection() {
 }
 
 #[test]
+fn analyze_keeps_what_its_transaction_has_written_to_a_full_text_index() {
+    for module in ["fts4", "fts5"] {
+        let (_directory, mut sql) = two_sessions();
+        let schema = format!("CREATE VIRTUAL TABLE f USING {module} (body); ANALYZE");
+        write_as(&mut sql, SESSION, &schema);
+        let writes = "BEGIN; INSERT INTO f (body) VALUES ('apple'); ANALYZE;
+            INSERT INTO f (rowid, body) VALUES (last_insert_rowid() + 6, 'apple'); COMMIT";
+        write_as(&mut sql, SESSION, writes);
+        let found = "SELECT sum(rowid) FROM f WHERE f MATCH 'apple'";
+        assert_eq!(first_value(&mut sql, OTHER, found), "8", "{module}");
+        let check = first_value(&mut sql, OTHER, "PRAGMA integrity_check");
+        assert_eq!(check, "ok", "{module}");
+    }
+}
+
+#[test]
 fn a_trigger_reads_the_changes_of_its_own_session() {
     let (_directory, mut sql) = two_sessions();
     let schema = "CREATE TABLE u (a); CREATE TABLE seen (a);

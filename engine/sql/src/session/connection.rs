@@ -242,6 +242,15 @@ impl SessionConnection {
         any_has_changed
     }
 
+    /// If SQLite rolls back only a statement, its cached schema keeps that statement's changes, and
+    /// the raised cookie. The next change by another connection would make that cookie look valid.
+    pub(super) fn forget_failed_schema_change(&self) {
+        if self.has_write_lock() && !renew_schema(self.sqlite()) {
+            // This discards the cached schema too.
+            drop(self.roll_back());
+        }
+    }
+
     /// Whether SQLite has expired all statements since the last call, as it does when it rolls back
     /// a schema change. It recompiles them in their next step, but not for a description.
     pub(super) fn take_expiry(&self) -> bool {

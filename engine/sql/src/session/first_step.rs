@@ -154,6 +154,9 @@ impl SqlSession {
         if may_commit && stepped.is_err() {
             connection.finish_failed_release();
         }
+        if stepped.is_err() && !statement.is_readonly() && !statement.is_write_of_rows() {
+            connection.forget_failed_schema_change();
+        }
         self.rebuilds
             .after_step(connection, statement, parent, was_open, stepped.is_ok());
         // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.

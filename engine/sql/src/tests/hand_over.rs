@@ -175,6 +175,24 @@ fn analyze_keeps_what_its_transaction_has_written_to_a_full_text_index() {
 }
 
 #[test]
+fn a_table_whose_creation_has_failed_does_not_take_the_place_of_another() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(&mut sql, OTHER, "CREATE TEMP TABLE own (a)");
+    write_as(&mut sql, SESSION, "BEGIN; INSERT INTO t (a) VALUES (1)");
+    let failed = write_with_retry(&mut sql, SESSION, "CREATE TABLE g (a, b AS (c), c AS (b))");
+    assert!(matches!(failed, Outcome::Failed(_)), "{failed:?}");
+    write_as(&mut sql, SESSION, "COMMIT");
+    write_as(
+        &mut sql,
+        OTHER,
+        "CREATE TABLE h (a); INSERT INTO h VALUES (7)",
+    );
+    let missing = first_value(&mut sql, SESSION, "SELECT a FROM g");
+    assert!(missing.contains("no such table"), "{missing}");
+    assert_eq!(first_value(&mut sql, SESSION, "SELECT a FROM h"), "7");
+}
+
+#[test]
 fn a_trigger_reads_the_changes_of_its_own_session() {
     let (_directory, mut sql) = two_sessions();
     let schema = "CREATE TABLE u (a); CREATE TABLE seen (a);

@@ -156,8 +156,8 @@ impl Reader {
         }
     }
 
-    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. One that reads
-    /// a session's counters fails if it `is_final`, and is otherwise left to that session.
+    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. One that
+    /// reads a session's counters fails if it `is_final`, and is otherwise left to that session.
     pub fn query(
         &mut self,
         sql: &str,

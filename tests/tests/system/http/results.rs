@@ -131,14 +131,16 @@ fn the_limit_counts_the_size_of_values_and_its_error_gives_usable_advice() {
     assert_eq!(found[1]["values"], json!([[1]]));
     results(&address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
     let write = json!(["INSERT INTO t VALUES (1), (2) RETURNING zeroblob(40000000)"]);
-    for (path, rows) in [("/db/execute?transaction", 0), ("/db/execute", 2)] {
-        let error = results(&address, path, &write)[0]["error"].to_string();
-        assert_eq!(error.contains("changes were applied"), rows > 0, "{error}");
-        assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[rows]]));
+    let in_transaction = json!(["BEGIN", write[0], "COMMIT"]);
+    for (path, body, index) in [
+        ("/db/execute?transaction", &write, 0),
+        ("/db/execute", &write, 0),
+        ("/db/execute", &in_transaction, 1),
+    ] {
+        let error = results(&address, path, body)[index]["error"].to_string();
+        assert!(error.contains("fewer rows or columns"), "{error}");
+        assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[0]]));
     }
-    let undone = json!(["BEGIN", write[0], "ROLLBACK"]);
-    let error = results(&address, "/db/execute", &undone)[1]["error"].to_string();
-    assert!(error.contains("if its transaction commits"), "{error}");
 }
 
 #[test]

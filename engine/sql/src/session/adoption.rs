@@ -10,7 +10,6 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 
 use super::connection::SessionConnection;
-use super::savepoint;
 use crate::authorizer::{self, Call};
 
 const INSERT: &str = "INSERT INTO main.sqlite_schema (type, name, tbl_name, rootpage, sql) \
@@ -37,17 +36,17 @@ pub(super) fn adopt_virtual_table(
             "the statement is not a CREATE VIRTUAL TABLE for {name}"
         )));
     }
-    savepoint::flush_virtual_tables(connection)?;
-    let connection = connection.sqlite();
-    let (adopted, _) = authorizer::observe(connection, Call::Internal, || {
-        if connection.query_row(IS_TAKEN, [&name], |row| row.get(0))? {
+    connection.flush_virtual_tables()?;
+    let (sqlite, counts) = (connection.sqlite(), connection.counts());
+    let (adopted, _) = authorizer::observe(sqlite, Call::Internal, || {
+        if sqlite.query_row(IS_TAKEN, [&name], |row| row.get(0))? {
             return Ok(false);
         }
-        let inserted =
-            allow_schema_writes(connection, true).and_then(|()| insert(connection, &name, &sql));
-        allow_schema_writes(connection, false).and(inserted)?;
+        let inserted = allow_schema_writes(sqlite, true).and_then(|()| insert(sqlite, &name, &sql));
+        allow_schema_writes(sqlite, false).and(inserted)?;
         Ok::<_, rusqlite::Error>(true)
     });
+    connection.set_counts(counts);
     match adopted {
         Ok(true) => Ok(()),
         Ok(false) => Err(rejected(format!("the name {name} is already in use"))),

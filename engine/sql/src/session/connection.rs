@@ -251,6 +251,16 @@ impl SessionConnection {
         }
     }
 
+    /// Precedes a change of `schema_version`, which makes SQLite reconnect the virtual tables. What
+    /// a full-text index has buffered must be written by then, and a savepoint does that.
+    pub(super) fn flush_virtual_tables(&self) -> Result<(), Error> {
+        let (internal, counts) = (self.internal(), self.counts());
+        let opened = internal.run("SAVEPOINT ringlite_flush");
+        let flushed = opened.and_then(|()| internal.run("RELEASE ringlite_flush"));
+        self.set_counts(counts);
+        flushed
+    }
+
     /// Whether SQLite has expired all statements since the last call, as it does when it rolls back
     /// a schema change. It recompiles them in their next step, but not for a description.
     pub(super) fn take_expiry(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The node's own savepoints within a client's transaction.
+//! Makes a group of internal statements atomic within the client's transaction.
 
 use ringlite_replica::Error;
 use rusqlite::config::DbConfig;
@@ -42,14 +42,4 @@ pub(super) fn atomically(
         .internal()
         .run("RELEASE ringlite_rebuild")
         .and(finished)
-}
-
-/// Precedes a change of `schema_version`, which makes the connection reconnect its virtual tables.
-/// What a full-text index has buffered must be written by then, and a savepoint does that.
-pub(super) fn flush_virtual_tables(connection: &SessionConnection) -> Result<(), Error> {
-    let (internal, counts) = (connection.internal(), connection.counts());
-    let opened = internal.run("SAVEPOINT ringlite_flush");
-    let flushed = opened.and_then(|()| internal.run("RELEASE ringlite_flush"));
-    connection.set_counts(counts);
-    flushed
 }

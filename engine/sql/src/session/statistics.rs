@@ -8,7 +8,6 @@ use ringlite_syntax::literal::quoted;
 use rusqlite::config::DbConfig;
 
 use super::connection::SessionConnection;
-use super::savepoint;
 use crate::statement::Statement;
 
 const DEFENSIVE: DbConfig = DbConfig::SQLITE_DBCONFIG_DEFENSIVE;
@@ -49,7 +48,7 @@ pub(super) fn after_step(
     if !has_analyzed || before.is_some() && *before == read(connection) {
         return Ok(());
     }
-    savepoint::flush_virtual_tables(connection)?;
+    connection.flush_virtual_tables()?;
     for schema in statement.analyzed() {
         let (internal, schema) = (connection.internal(), quoted(schema));
         let pragma = format!("PRAGMA {schema}.schema_version");

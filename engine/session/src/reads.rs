@@ -11,8 +11,9 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_sql::reader;
 use ringlite_sql::settings::Settings;
-use ringlite_syntax::statement_text::{calls_function, starts_as_query};
+use ringlite_syntax::statement_text::starts_as_query;
 
 use crate::closures::Connection;
 use crate::machine::TransactionStatus;
@@ -47,25 +48,10 @@ impl Session {
     /// # Errors
     /// Those of [`Session::run`]. At a weaker level, also if this node's copy does not meet it.
     pub fn query(&self, level: ReadLevel, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
-        if let Need::Current(index) = self.need_of_query(level, sql)? {
-            return match self.query_current_copy(index, sql, &parameters) {
-                Shortcut::Taken(rows) => rows,
-                Shortcut::Unavailable => {
-                    block_on(self.query_leader(sql, parameters, Mode::Blocking))
-                }
-            };
+        match self.query_on_this_thread(level, sql, &parameters) {
+            Shortcut::Taken(rows) => rows,
+            Shortcut::Unavailable => block_on(self.query_leader(sql, parameters, Mode::Blocking)),
         }
-        let (readers, database) = (&self.shard().readers, block_on(self.local_copy(level))?);
-        let id = self.local.id;
-        let Some(settings) = self.read_settings(sql) else {
-            return readers.query(id, level, &database, sql, &parameters, RESULT_BYTES_MAX);
-        };
-        readers.transact(
-            readers.new_read(id),
-            level,
-            (&database, &settings),
-            |direct| direct.query_all(sql, &parameters, RESULT_BYTES_MAX),
-        )
     }
 
     /// [`Session::query`] on the calling thread, unless the session has to run it.
@@ -75,10 +61,11 @@ impl Session {
         sql: &str,
         parameters: &[Value],
     ) -> Shortcut<RowBatch> {
-        match self.need_of_query(level, sql) {
+        shortcut(match self.need_of_query(level) {
             Ok(Need::Current(index)) => self.query_current_copy(index, sql, parameters),
-            _ => Shortcut::Taken(self.query(level, sql, parameters.to_vec())),
-        }
+            Ok(Need::LocalCopy) => Some(self.query_local_copy(level, sql, parameters)),
+            Err(error) => Some(Err(error)),
+        })
     }
 
     /// [`Session::query`] that does not block the calling thread.
@@ -91,13 +78,45 @@ impl Session {
         sql: &str,
         parameters: Vec<Value>,
     ) -> Result<RowBatch> {
-        if let Need::Current(index) = self.need_of_query(level, sql)? {
-            return match self.query_current_copy_async(index, sql, &parameters).await {
-                Shortcut::Taken(rows) => rows,
-                Shortcut::Unavailable => self.query_leader(sql, parameters, Mode::Async).await,
-            };
+        let read = match self.need_of_query(level)? {
+            Need::Current(index) => self.query_current_copy_async(index, sql, &parameters).await,
+            Need::LocalCopy => Some(self.query_local_copy_async(level, sql, &parameters).await),
+        };
+        match shortcut(read) {
+            Shortcut::Taken(rows) => rows,
+            Shortcut::Unavailable => self.query_leader(sql, parameters, Mode::Async).await,
         }
+    }
+
+    /// Reads this node's copy on this thread, without catching up.
+    fn query_local_copy(
+        &self,
+        level: ReadLevel,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Result<RowBatch> {
+        let (readers, database) = (&self.shard().readers, block_on(self.local_copy(level))?);
+        let id = self.local.id;
+        let Some(settings) = self.read_settings(sql) else {
+            return readers.query(id, level, &database, sql, parameters, RESULT_BYTES_MAX);
+        };
+        readers.transact(
+            readers.new_read(id),
+            level,
+            (&database, &settings),
+            |direct| direct.query_all(sql, parameters, RESULT_BYTES_MAX),
+        )
+    }
+
+    /// The same on a reader thread.
+    async fn query_local_copy_async(
+        self: &Arc<Self>,
+        level: ReadLevel,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Result<RowBatch> {
         let (readers, sql) = (&self.shard().readers, sql.to_owned());
+        let parameters = parameters.to_vec();
         if self.read_settings(&sql).is_some() {
             let read = self.read_async(level, move |connection| match connection {
                 Connection::Direct(direct) => direct.query_all(&sql, &parameters, RESULT_BYTES_MAX),
@@ -129,13 +148,10 @@ impl Session {
         })
     }
 
-    /// Only the session has its private state and its counts, whatever the level.
-    fn need_of_query(&self, level: ReadLevel, sql: &str) -> Result<Need> {
-        const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+    /// Only the session has its private state, whatever the level.
+    fn need_of_query(&self, level: ReadLevel) -> Result<Need> {
         Ok(match self.need(level)? {
-            Need::LocalCopy if self.has_private_state() || calls_function(sql, &COUNTS) => {
-                Need::Current(None)
-            }
+            Need::LocalCopy if self.has_private_state() => Need::Current(None),
             need => need,
         })
     }
@@ -151,24 +167,22 @@ impl Session {
         self.run(work, mode).await.map(Reply::into_rows)
     }
 
-    /// Reads this node's copy on this thread.
+    /// Reads this node's copy on this thread, once it has caught up.
     fn query_current_copy(
         &self,
         index: Option<LogIndex>,
         sql: &str,
         parameters: &[Value],
-    ) -> Shortcut<RowBatch> {
+    ) -> Option<Result<RowBatch>> {
         if self.needs_session(sql) {
-            return Shortcut::Unavailable;
+            return None;
         }
         let (readers, id) = (&self.shard().readers, self.local.id);
         let copy = match block_on(self.current_copy(index)) {
-            Ok(Some(copy)) => copy,
-            Ok(None) => return Shortcut::Unavailable,
-            Err(error) => return Shortcut::Taken(Err(error)),
+            Ok(copy) => copy?,
+            Err(error) => return Some(Err(error)),
         };
-        let rows = readers.query_plain(id, &copy, sql, parameters, RESULT_BYTES_MAX);
-        rows.map_or(Shortcut::Unavailable, Shortcut::Taken)
+        readers.query_plain(id, &copy, sql, parameters, RESULT_BYTES_MAX)
     }
 
     /// The same on a reader thread. The leader's event loop serves a linearizable read sooner.
@@ -177,20 +191,18 @@ impl Session {
         index: Option<LogIndex>,
         sql: &str,
         parameters: &[Value],
-    ) -> Shortcut<RowBatch> {
+    ) -> Option<Result<RowBatch>> {
         let readers = &self.shard().readers;
         let is_for_event_loop = index.is_none() && readers.leadership().is_serving();
         if is_for_event_loop || readers.is_busy() || self.needs_session(sql) {
-            return Shortcut::Unavailable;
+            return None;
         }
         let copy = match self.current_copy(index).await {
-            Ok(Some(copy)) => copy,
-            Ok(None) => return Shortcut::Unavailable,
-            Err(error) => return Shortcut::Taken(Err(error)),
+            Ok(copy) => copy?,
+            Err(error) => return Some(Err(error)),
         };
         let (id, sql, values) = (self.local.id, sql.to_owned(), parameters.to_vec());
-        let read = readers.query_plain_async(id, copy, sql, values, RESULT_BYTES_MAX);
-        read.await.map_or(Shortcut::Unavailable, Shortcut::Taken)
+        (readers.query_plain_async(id, copy, sql, values, RESULT_BYTES_MAX)).await
     }
 
     /// This node's copy once it has caught up. `None`: the leader has to serve the read.
@@ -230,4 +242,10 @@ impl Session {
             && (settings.for_reads().differs_from_defaults() || !starts_as_query(sql));
         is_relevant.then_some(settings)
     }
+}
+
+/// The result of a read on this node's copy, unless there is none or only the session has it.
+fn shortcut(read: Option<Result<RowBatch>>) -> Shortcut<RowBatch> {
+    let read = read.filter(|rows| !rows.as_ref().is_err_and(reader::needs_session));
+    read.map_or(Shortcut::Unavailable, Shortcut::Taken)
 }

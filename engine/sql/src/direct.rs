@@ -17,7 +17,8 @@ use ringlite_runtime::lock;
 use rusqlite::ffi;
 
 use super::RunLimits;
-use super::session::{ExpectedParameters, Running, SqlSession, Stop, too_many_parameters};
+use super::reader::check_read;
+use super::session::{ExpectedParameters, Running, SqlSession, Stop};
 use super::settings::Settings;
 
 /// A session that moves between threads as a whole.
@@ -166,16 +167,15 @@ impl Direct {
         })
     }
 
-    /// Runs one statement and collects at most `bytes_max` of rows. Missing parameters are NULL.
+    /// As [`Reader::query`](crate::reader::Reader::query), within this transaction.
     pub fn query_all(
         &self,
         sql: &str,
         parameters: &[Value],
         bytes_max: usize,
     ) -> Result<RowBatch, Error> {
-        let mut running = self.query(sql, |wanted| match wanted.parameters() {
-            takes if takes < parameters.len() => Err(too_many_parameters(takes, parameters.len())),
-            _ => Ok(parameters.to_vec()),
+        let mut running = self.query(sql, |wanted| {
+            check_read(&wanted, parameters).map(|()| parameters.to_vec())
         })?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some((row, row_bytes)) = running.next_sized_row()? {

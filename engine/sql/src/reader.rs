@@ -156,21 +156,18 @@ impl Reader {
         }
     }
 
-    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. One that
-    /// reads a session's counters fails if it `is_final`, and is otherwise left to that session.
+    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. See
+    /// [`needs_session`].
     pub fn query(
         &mut self,
         sql: &str,
         parameters: &[Value],
         bytes_max: usize,
         limits: &RunLimits,
-        is_final: bool,
     ) -> Result<Result<RowBatch, Error>, ReadFailure> {
-        let rows = self.gather(sql, parameters, limits, is_final, |bytes| {
-            match bytes > bytes_max {
-                true => Err(Error::result_too_large()),
-                false => Ok(()),
-            }
+        let rows = self.gather(sql, parameters, limits, |bytes| match bytes > bytes_max {
+            true => Err(Error::result_too_large()),
+            false => Ok(()),
         })?;
         Ok(rows.map(|(rows, _)| rows))
     }
@@ -183,7 +180,7 @@ impl Reader {
         limits: &RunLimits,
     ) -> Result<Result<(RowBatch, Reservation), Error>, ReadFailure> {
         let mut memory = Reservation::default();
-        let rows = self.gather(sql, &[], limits, true, |bytes| match bytes > bytes_max {
+        let rows = self.gather(sql, &[], limits, |bytes| match bytes > bytes_max {
             true => Err(Error::result_too_large()),
             false => Ok(memory.resize(bytes)?),
         })?;
@@ -199,16 +196,12 @@ impl Reader {
         sql: &str,
         parameters: &[Value],
         limits: &RunLimits,
-        is_final: bool,
         mut admit: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<Result<(RowBatch, usize), Error>, ReadFailure> {
         let session = &mut self.session;
-        let arrange = |wanted: ExpectedParameters<'_>| match parameters.len() > wanted.parameters()
-        {
-            true => Err(too_many_parameters(wanted.parameters(), parameters.len()).into()),
-            false if wanted.reads_counts() && is_final => Err(has_no_session().into()),
-            false if wanted.reads_counts() => Err(Stop::NeedsWriteLock),
-            false => Ok(Cow::Borrowed(parameters)),
+        let arrange = |wanted: ExpectedParameters<'_>| {
+            check_read(&wanted, parameters)?;
+            Ok(Cow::Borrowed(parameters))
         };
         let mut running = match session.start_rows(limits, sql, arrange) {
             Ok(running) => running,
@@ -257,6 +250,22 @@ fn stopped_early<T>(stop: Stop) -> Result<Result<T, Error>, ReadFailure> {
         }
         Stop::Failed(error) => Ok(Err(error)),
     }
+}
+
+/// Checks a single query that runs outside its client's session.
+pub(crate) fn check_read(wanted: &ExpectedParameters<'_>, values: &[Value]) -> Result<(), Error> {
+    if values.len() > wanted.parameters() {
+        Err(too_many_parameters(wanted.parameters(), values.len()))
+    } else if wanted.reads_counts() {
+        Err(has_no_session())
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a reader has rejected a query because only the client's session has its result.
+pub fn needs_session(error: &Error) -> bool {
+    *error == has_no_session()
 }
 
 fn has_no_session() -> Error {

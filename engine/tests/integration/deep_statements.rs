@@ -175,7 +175,7 @@ fn a_compound_select_that_ends_with_values() {
     });
 }
 
-/// SQLite counts the depth anew in each row value. It would walk to the bottom of the deep text
+/// SQLite counts the depth from 0 in each row value. It would walk to the bottom of the deep text
 /// without an allocation, and then report that the row values are misused.
 #[test]
 fn nested_row_values() {

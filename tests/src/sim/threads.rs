@@ -232,7 +232,7 @@ pub(super) fn read(databases: &Databases, database: DatabaseId, text: &str) -> O
     let handle = databases.sql.database(database).ok()?;
     let mut reader = Reader::connect(database, handle).ok()?;
     let limits = RunLimits::default();
-    let rows = reader.query(text, &[], BYTES_MAX, &limits, false);
+    let rows = reader.query(text, &[], BYTES_MAX, &limits);
     rows.ok()?.ok()
 }
 

@@ -64,6 +64,24 @@ impl Cluster {
         });
     }
 
+    /// One shell must succeed with `before`, which fills `table`, and under node 1 with `after`.
+    pub(crate) fn change_leader_under_shell(&self, before: &str, table: &str, after: &str) {
+        let mut shell = Command::new(env!("CARGO_BIN_EXE_ringlite-under-test"));
+        shell.args(["shell", &self.addresses.join(","), "--db", "app"]);
+        let mut shell = shell.stdin(Stdio::piped()).spawn().unwrap();
+        let mut input = shell.stdin.take().unwrap();
+        writeln!(input, "{before}").unwrap();
+        let (database, all) = (self.handle(0), format!("SELECT * FROM {table}"));
+        wait_until("the shell has written", || {
+            let rows = database.query(&all, ()).unwrap();
+            rows.first().map(drop).ok_or_else(String::new)
+        });
+        self.elect(1);
+        writeln!(input, "{after}").unwrap();
+        drop(input);
+        assert!(shell.wait().unwrap().success());
+    }
+
     fn client(&self, name: &str) -> std::result::Result<Client, ringlite::ClientError> {
         let mut client = Client::connect_to(&self.addresses[0])?;
         client.open(name).map(|()| client)
@@ -154,20 +172,8 @@ fn settings_hold_in_transactions_and_survive_changes_of_leaders() {
 fn the_shell_keeps_its_settings_at_the_next_leader() {
     let cluster = Cluster::start(3);
     cluster.elect(0);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_ringlite-under-test"));
-    shell.args(["shell", &cluster.addresses.join(","), "--db", "app"]);
-    let mut shell = shell.stdin(Stdio::piped()).spawn().unwrap();
-    let mut input = shell.stdin.take().unwrap();
-    writeln!(input, "PRAGMA foreign_keys = OFF;\n{ORPHAN};").unwrap();
-    let database = cluster.handle(0);
-    wait_until("the shell has written", || {
-        let rows = database.query("SELECT * FROM c", ()).unwrap();
-        rows.first().map(drop).ok_or_else(String::new)
-    });
-    cluster.elect(1);
-    writeln!(input, "{ORPHAN};").unwrap();
-    drop(input);
-    assert!(shell.wait().unwrap().success());
+    let before = format!("PRAGMA foreign_keys = OFF;\n{ORPHAN};");
+    cluster.change_leader_under_shell(&before, "c", &format!("{ORPHAN};"));
 }
 
 #[test]

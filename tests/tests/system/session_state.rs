@@ -1,11 +1,7 @@
 //! A session keeps its counts at the next leader, and fails until a reset if it has lost more.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
-
 use futures_lite::future::block_on;
 use ringlite::{AsyncClient, CODE_STATE_LOST, Database, ReadLevel, Result, Statements as _};
-use ringlite_tests::nodes::wait_until;
 
 use crate::pragmas::Cluster;
 
@@ -136,24 +132,38 @@ fn the_search_for_temporary_objects_does_not_end_deferred_foreign_keys() {
 }
 
 #[test]
+fn a_weak_read_gets_the_counts_of_its_session_through_a_view() {
+    let cluster = Cluster::start(1);
+    let database = cluster.handle(0);
+    let setup = "CREATE VIEW latest AS SELECT last_insert_rowid(); INSERT INTO p VALUES (7)";
+    database.execute(setup, ()).unwrap();
+    let (level, sql) = (ReadLevel::LOCAL, "SELECT * FROM latest");
+    for setting in [
+        "PRAGMA automatic_index = ON",
+        "PRAGMA automatic_index = OFF",
+    ] {
+        database.execute(setting, ()).unwrap();
+        let blocking = database.query_with(level, sql, ());
+        for rows in [
+            blocking,
+            block_on(database.query_with_async(level, sql, ())),
+        ] {
+            let rowid = rows.unwrap().first().unwrap().get::<i64>(0);
+            assert_eq!(rowid, Ok(7), "{setting}");
+        }
+    }
+}
+
+#[test]
 fn the_shell_keeps_its_rowid_at_the_next_leader() {
     let cluster = Cluster::start(3);
     cluster.elect(0);
-    let mut shell = Command::new(env!("CARGO_BIN_EXE_ringlite-under-test"));
-    shell.args(["shell", &cluster.addresses.join(","), "--db", "app"]);
-    let mut shell = shell.stdin(Stdio::piped()).spawn().unwrap();
-    let mut input = shell.stdin.take().unwrap();
-    writeln!(input, "INSERT INTO p VALUES (7);").unwrap();
-    let database = cluster.handle(0);
-    wait_until("the shell has written", || {
-        let rows = database.query("SELECT * FROM p", ()).unwrap();
-        rows.first().map(drop).ok_or_else(String::new)
-    });
-    cluster.elect(1);
-    let child = "INSERT INTO checked VALUES (last_insert_rowid());";
-    writeln!(input, "INSERT OR IGNORE INTO p VALUES (7);\n{child}").unwrap();
-    drop(input);
-    assert!(shell.wait().unwrap().success());
-    let stored: Vec<i64> = database.query_as("SELECT a FROM checked", ()).unwrap();
+    let after = "INSERT OR IGNORE INTO p VALUES (7);
+        INSERT INTO checked VALUES (last_insert_rowid());";
+    cluster.change_leader_under_shell("INSERT INTO p VALUES (7);", "p", after);
+    let stored: Vec<i64> = cluster
+        .handle(0)
+        .query_as("SELECT a FROM checked", ())
+        .unwrap();
     assert_eq!(stored, [7]);
 }

@@ -319,7 +319,7 @@ impl Readers {
     ) -> Result<RowBatch> {
         let read = (self.interrupts.new_read(session), None);
         self.read(read, level, database, |reader, limits| {
-            reader.query(sql, parameters, bytes_max, limits, true)
+            reader.query(sql, parameters, bytes_max, limits)
         })
     }
 
@@ -367,7 +367,7 @@ impl Readers {
     }
 
     /// Runs one statement on this thread, on committed data. Returns `None`, and does nothing, if
-    /// the statement writes or depends on its session's state.
+    /// the statement writes.
     pub fn query_plain(
         &self,
         session: SessionId,
@@ -378,7 +378,7 @@ impl Readers {
     ) -> Option<Result<RowBatch>> {
         let read = (self.interrupts.new_read(session), None);
         let run = |reader: &mut Reader, limits: &RunLimits| {
-            reader.query(sql, parameters, bytes_max, limits, false)
+            reader.query(sql, parameters, bytes_max, limits)
         };
         let read = self.read_committed(read, database, run).ok()?;
         match self.leadership.is_stopped() {
@@ -397,7 +397,7 @@ impl Readers {
         bytes_max: usize,
     ) -> Option<Result<RowBatch>> {
         let run = move |reader: &mut Reader, limits: &RunLimits| {
-            (reader.query(&sql, &parameters, bytes_max, limits, false)).map(Ok)
+            (reader.query(&sql, &parameters, bytes_max, limits)).map(Ok)
         };
         match self
             .read_async((session, None), ReadLevel::LOCAL, database, run)
@@ -468,7 +468,7 @@ impl Readers {
         bytes_max: usize,
     ) -> Result<RowBatch> {
         self.read_async(reader, level, database, move |reader, limits| {
-            reader.query(&sql, &parameters, bytes_max, limits, true)
+            reader.query(&sql, &parameters, bytes_max, limits)
         })
         .await
     }

@@ -257,13 +257,13 @@ impl UsersDatabase {
             Err(_) => return Ok(None),
         };
         let mut reader = Reader::connect(id, &handle)?;
-        read_table(|sql| {
-            match reader.query(sql, &[], TABLE_BYTES_MAX, &RunLimits::default(), true) {
+        read_table(
+            |sql| match reader.query(sql, &[], TABLE_BYTES_MAX, &RunLimits::default()) {
                 Ok(rows) => rows,
                 Err(ReadFailure::Connection(error)) => Err(error),
                 Err(ReadFailure::Writes) => unreachable!("the statement reads"),
-            }
-        })
+            },
+        )
     }
 }
 

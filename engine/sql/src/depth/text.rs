@@ -1,6 +1,6 @@
 //! An upper bound of the stack that SQLite needs for the trees of one statement's text.
 //!
-//! SQLite counts the depth of an expression anew within a row value, a subquery in FROM, and the
+//! SQLite counts the depth of an expression from 0 within a row value, a subquery in FROM, and the
 //! ORDER BY, FILTER and OVER of a function. All of these are in parentheses. It also does not count
 //! the terms of a compound SELECT that ends with VALUES.
 

@@ -159,14 +159,18 @@ fn new_statistics_reach_every_connection() {
 }
 
 #[test]
-fn analyze_keeps_what_its_transaction_has_written_to_a_full_text_index() {
-    for module in ["fts4", "fts5"] {
+fn a_new_schema_version_keeps_what_its_transaction_has_written_to_a_full_text_index() {
+    let adopt = r#"PRAGMA adopt_virtual_table = '["v", "CREATE VIRTUAL TABLE v USING dbstat"]'"#;
+    let cases = ["fts4", "fts5"].map(|module| [(module, "ANALYZE"), (module, adopt)]);
+    for (module, change) in cases.into_iter().flatten() {
         let (_directory, mut sql) = two_sessions();
         let schema = format!("CREATE VIRTUAL TABLE f USING {module} (body); ANALYZE");
         write_as(&mut sql, SESSION, &schema);
-        let writes = "BEGIN; INSERT INTO f (body) VALUES ('apple'); ANALYZE;
-            INSERT INTO f (rowid, body) VALUES (last_insert_rowid() + 6, 'apple'); COMMIT";
-        write_as(&mut sql, SESSION, writes);
+        let writes = format!(
+            "BEGIN; INSERT INTO f (body) VALUES ('apple'); {change};
+            INSERT INTO f (rowid, body) VALUES (last_insert_rowid() + 6, 'apple'); COMMIT"
+        );
+        write_as(&mut sql, SESSION, &writes);
         let found = "SELECT sum(rowid) FROM f WHERE f MATCH 'apple'";
         assert_eq!(first_value(&mut sql, OTHER, found), "8", "{module}");
         let check = first_value(&mut sql, OTHER, "PRAGMA integrity_check");
@@ -308,14 +312,8 @@ fn a_reader_does_not_report_counts_that_only_a_session_has() {
     database.show_committed(&database.commit_point()).unwrap();
     let mut reader = reader::Reader::connect(id(1), database).unwrap();
     for query in ["SELECT * FROM latest", "SELECT * FROM pragma_data_version"] {
-        let mut read = |is_final| reader.query(query, &[], 99, &RunLimits::default(), is_final);
-        assert!(
-            matches!(read(true), Ok(Err(Error::Misuse { .. }))),
-            "{query}"
-        );
-        assert!(
-            matches!(read(false), Err(reader::ReadFailure::Writes)),
-            "{query}"
-        );
+        let read = reader.query(query, &[], 99, &RunLimits::default());
+        let is_rejected = matches!(read, Ok(Err(error)) if reader::needs_session(&error));
+        assert!(is_rejected, "{query}");
     }
 }

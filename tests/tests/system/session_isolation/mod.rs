@@ -36,7 +36,7 @@ const REPORTED_LINES_MAX: usize = 40;
 /// How often a seed runs if unplanned elections interrupt it.
 const ATTEMPTS_MAX: usize = 5;
 
-/// These seeds have different topics, and each finds another bug of release 0.4.0.
+/// These seeds have different topics.
 #[test]
 fn a_few_seeds_respond_as_sqlite_does() {
     run_seeds("9,11,12,18,24,27,38,49,55");

@@ -98,7 +98,13 @@ impl Model {
             );
             match self.reference.query(&sql, &statement.parameters) {
                 Ok(last) => answer = Some(last),
-                Err(failure) => return response::failure(failure.code, &failure.message),
+                Err(failure) => {
+                    // SQLite keeps such a table in its cached schema.
+                    if failure.message.contains("generated column loop") {
+                        self.reload();
+                    }
+                    return response::failure(failure.code, &failure.message);
+                }
             }
         }
         if self.has_analyzed && statement.starts_with(&["ROLLBACK TO"]) {

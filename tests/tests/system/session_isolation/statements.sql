@@ -106,6 +106,10 @@ DROP TABLE words
 INSERT INTO words (rowid, word) VALUES ({n}, {w})
 UPDATE words SET word = {w} WHERE rowid > {n}
 SELECT rowid, * FROM words WHERE words MATCH {w}
+INSERT INTO words (word) VALUES ({w});; ANALYZE towns;; INSERT INTO words (word) VALUES ({w})
+CREATE TABLE looping (a, b AS (c), c AS (b))
+SELECT a FROM looping
+PRAGMA integrity_check(words)
 
 -- Statistics
 UPDATE tickets SET tenant = max(id - 1, 1), owner = 1;; ANALYZE tickets
@@ -123,13 +127,13 @@ PRAGMA optimize
 SELECT count(*) FROM events WHERE kind = {n}
 SELECT stat FROM sqlite_stat1 WHERE tbl = 'events'
 
--- PRAGMAs
+-- PRAGMAs. With reverse_unordered_selects, plans would depend on when SQLite loads statistics.
 PRAGMA foreign_keys = OFF
 PRAGMA foreign_keys = ON
 PRAGMA case_sensitive_like = ON
 PRAGMA case_sensitive_like = OFF
-PRAGMA reverse_unordered_selects = ON
-PRAGMA reverse_unordered_selects = OFF
+PRAGMA full_column_names = ON
+PRAGMA full_column_names = OFF
 PRAGMA ignore_check_constraints = ON
 PRAGMA recursive_triggers = ON
 PRAGMA query_only = ON
@@ -137,7 +141,7 @@ PRAGMA query_only = OFF
 PRAGMA user_version = {n}
 PRAGMA user_version
 PRAGMA foreign_keys
-PRAGMA reverse_unordered_selects
+PRAGMA full_column_names
 PRAGMA foreign_key_check(places)
 SELECT id FROM items WHERE name LIKE {w}
 SELECT {w} LIKE 'rice' AS matches

@@ -40,6 +40,18 @@ fn counts_continue_at_the_next_leader() {
 }
 
 #[test]
+fn a_transaction_commits_at_a_leader_that_was_replaced_while_the_client_was_idle() {
+    let cluster = Cluster::start(3);
+    cluster.elect(0);
+    let mut client = block_on(AsyncClient::connect(&cluster.addresses, "app")).unwrap();
+    cluster.elect(1);
+    cluster.elect(0);
+    for sql in ["BEGIN", "INSERT INTO p VALUES (1)", "COMMIT"] {
+        block_on(client.execute(sql, ())).unwrap();
+    }
+}
+
+#[test]
 fn a_session_that_has_lost_private_state_fails_until_it_is_reset() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].database("other").unwrap();
@@ -151,6 +163,8 @@ fn a_weak_read_gets_the_counts_of_its_session_through_a_view() {
             let rowid = rows.unwrap().first().unwrap().get::<i64>(0);
             assert_eq!(rowid, Ok(7), "{setting}");
         }
+        let write = "INSERT INTO checked SELECT * FROM latest RETURNING 1";
+        database.query_with(level, write, ()).unwrap_err();
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ringlite_protocol::Principal;
 use ringlite_protocol::link::messages::{Header, HttpResponse, Kind};
 use ringlite_protocol::link::{CALLS_MAX, Call, Link, Side};
-use ringlite_raft::NodeId;
+use ringlite_raft::{NodeId, Term};
 use ringlite_replica::Error;
 use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
@@ -41,6 +41,8 @@ pub(super) struct Follower {
     /// The id that it claims, or `None` for a client. A false one could make only its own reads
     /// stale.
     pub(super) id: Option<NodeId>,
+    /// The term in which the link was opened, which a client's write ids name.
+    pub(super) term: Term,
     /// Its own account, unless it has a member's certificate.
     pub(super) account: Option<Account>,
 }

@@ -152,6 +152,7 @@ impl ClientConnection {
             shard: Rc::clone(&self.shard),
             address: self.address(),
             id,
+            term: self.shard.with_replica(Replica::consensus).term,
             account: self.caller.own_account(),
         };
         link::serve(follower, &self.stream, self.incoming.rest()).await?;

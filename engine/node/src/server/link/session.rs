@@ -15,7 +15,7 @@ use ringlite_raft::{NodeId, Term};
 use ringlite_replica::request::{
     Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Source, TransactionState, Work,
 };
-use ringlite_replica::{Error, Input, Result};
+use ringlite_replica::{Error, Input, Replica, Result};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
 use ringlite_syntax::statement_text::is_single_read;
@@ -230,6 +230,11 @@ impl Session {
     /// Submits the OPEN and the setup statements, whose replies `setup` gets.
     fn open(&self, open: Open, term: Term, setup: &mut Vec<Pending>) -> Result<Place> {
         let (gateway, shard) = (&self.follower.gateway, &self.follower.shard);
+        // A client needs a new link, or it would learn of the new term only when a commit fails.
+        let is_client = self.follower.id.is_none();
+        if is_client && shard.with_replica(Replica::consensus).term != self.follower.term {
+            return Err(Error::NotLeader { leader: None });
+        }
         let (users, account) = (
             gateway.shards.users(),
             self.follower.account_of(&open.principal),

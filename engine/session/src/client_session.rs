@@ -39,6 +39,8 @@ pub struct ClientSession {
     generation: u64,
     /// Whether they have been restored on the current one.
     is_set_up: bool,
+    /// Whether its requests are reads at a weak level, which run in no session on the server.
+    is_stateless: bool,
 }
 
 impl Default for ClientSession {
@@ -48,11 +50,20 @@ impl Default for ClientSession {
             wire: WireSession::default(),
             generation: 0,
             is_set_up: false,
+            is_stateless: false,
         }
     }
 }
 
 impl ClientSession {
+    /// For reads at a level below `linearizable`.
+    pub fn stateless() -> Self {
+        Self {
+            is_stateless: true,
+            ..Self::default()
+        }
+    }
+
     /// Connects to the current leader.
     ///
     /// # Errors
@@ -90,6 +101,12 @@ impl ClientSession {
         sql: &str,
         send: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, RequestFailure> {
+        if self.is_stateless {
+            return send(client).map_err(|error| match error.ends_session() {
+                true => RequestFailure::NotExecuted(error),
+                false => RequestFailure::Failed(error),
+            });
+        }
         let (was_open, work) = (self.in_transaction(), Work::execute(sql, Vec::new()));
         let mut attempt = OneAttempt {
             client,

@@ -132,6 +132,7 @@ impl Session {
     ) -> Self {
         Self {
             reads: Some((level, database.to_owned())),
+            state: ClientSession::stateless(),
             ..Self::new(client, format)
         }
     }

@@ -37,6 +37,17 @@ fn lines_that_arrive_together_all_run() {
 }
 
 #[test]
+fn a_rejected_statement_at_a_weak_level_begins_no_transaction() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let mut shell = Terminal::start(desk.command("exec $R shell $A --level leader"));
+    shell.enter("PRAGMA foreign_keys = ON;");
+    shell.enter("SELECT missing;");
+    assert!(shell.enter("SELECT 40 + 2;").contains("42"));
+    assert!(!shell.text().contains("*>"), "{}", shell.text());
+}
+
+#[test]
 fn a_line_that_is_typed_before_its_transaction_fails_does_not_autocommit() {
     let desk = Desk::new();
     desk.script("CREATE TABLE t (a)").succeeded();

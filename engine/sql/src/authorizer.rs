@@ -18,6 +18,7 @@ use column_names::ColumnNames;
 pub(super) use exposure::Exposure;
 pub(super) use policy::{Policy, vacuum_into};
 use ringlite_replica::Error;
+use ringlite_syntax::tokens::is_one_of;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, ffi};
 
@@ -84,6 +85,8 @@ pub(super) struct Observed {
     pub(super) is_pragma: bool,
     /// It may call `optimize`, which writes although SQLite considers the statement read-only.
     pub(super) optimizes: bool,
+    /// It runs `integrity_check` or `quick_check`.
+    pub(super) checks_integrity: bool,
     /// It begins or ends a transaction.
     pub(super) control: Option<Control>,
     /// It uses a function of which a single call can be slow.
@@ -205,10 +208,12 @@ impl Observed {
     }
 
     fn note_analysis(&mut self, context: &AuthContext<'_>) {
+        let is_statistics = |table| ["sqlite_stat1", "sqlite_stat4"].contains(&table);
         let analyzes = match context.action {
             AuthAction::Analyze { .. } => true,
             // All that SQLite reports of `ANALYZE sqlite_schema`, which loads edited statistics.
-            AuthAction::Delete { table_name } => table_name == "sqlite_stat1" && !self.does_more,
+            AuthAction::Delete { table_name } => is_statistics(table_name) && !self.does_more,
+            AuthAction::DropTable { table_name } => is_statistics(table_name),
             _ => false,
         };
         if let Some(schema) = context.database_name.filter(|_| analyzes)
@@ -236,6 +241,8 @@ impl Observed {
                 pragma_value,
             } => {
                 self.is_pragma = true;
+                self.checks_integrity |=
+                    is_one_of(pragma_name, &["integrity_check", "quick_check"]);
                 if pragma_name.eq_ignore_ascii_case("adopt_virtual_table") {
                     let value = pragma_value.unwrap_or_default();
                     self.special = Some(Special::AdoptVirtualTable(value.into()));
@@ -271,6 +278,10 @@ impl Observed {
             // The table-valued form of the PRAGMA, which is compiled only when it is read.
             AuthAction::Read { table_name, .. } => {
                 self.optimizes |= table_name.eq_ignore_ascii_case("pragma_optimize");
+                self.checks_integrity |= is_one_of(
+                    table_name,
+                    &["pragma_integrity_check", "pragma_quick_check"],
+                );
             }
             _ => {}
         }

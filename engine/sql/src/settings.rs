@@ -204,6 +204,11 @@ impl Settings {
         self.0[setting.index] = None;
     }
 
+    /// Whether `case_sensitive_like` has any value.
+    pub(super) fn replaces_like(&self) -> bool {
+        self.iter().any(|it| it.name() == "case_sensitive_like")
+    }
+
     /// Whether the same PRAGMA as `setting` has any value.
     pub fn has(&self, setting: Setting) -> bool {
         self.0[setting.index].is_some()

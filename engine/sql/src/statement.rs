@@ -90,6 +90,7 @@ pub(super) struct Statement {
     uses_session_state: bool,
     is_outdated: bool,
     optimizes: bool,
+    checks_integrity: bool,
     is_costly: bool,
     analyzed: Vec<Box<str>>,
     grows_connection: bool,
@@ -164,6 +165,7 @@ impl Statement {
                 || matches!(observed.subject, Some(Subject::Setting(at)) if !at.is_hint()),
             is_outdated: false,
             optimizes: observed.optimizes,
+            checks_integrity: observed.checks_integrity,
             is_costly: observed.is_costly,
             analyzed: observed.analyzed,
             grows_connection: observed.grows_connection,
@@ -285,6 +287,10 @@ impl Statement {
     /// Whether it may call `optimize`, which runs writing statements of its own.
     pub(super) fn optimizes(&self) -> bool {
         self.optimizes
+    }
+
+    pub(super) fn checks_integrity(&self) -> bool {
+        self.checks_integrity
     }
 
     /// The schemas whose statistics it renews. Those of a `PRAGMA optimize` are known once it ran.

@@ -36,17 +36,17 @@ pub(super) fn adopt_virtual_table(
             "the statement is not a CREATE VIRTUAL TABLE for {name}"
         )));
     }
-    connection.flush_virtual_tables()?;
-    let (sqlite, counts) = (connection.sqlite(), connection.counts());
-    let (adopted, _) = authorizer::observe(sqlite, Call::Internal, || {
+    let sqlite = connection.sqlite();
+    let adopt = || {
         if sqlite.query_row(IS_TAKEN, [&name], |row| row.get(0))? {
             return Ok(false);
         }
         let inserted = allow_schema_writes(sqlite, true).and_then(|()| insert(sqlite, &name, &sql));
         allow_schema_writes(sqlite, false).and(inserted)?;
         Ok::<_, rusqlite::Error>(true)
-    });
-    connection.set_counts(counts);
+    };
+    let (adopted, _) =
+        connection.change_schema_version(|| authorizer::observe(sqlite, Call::Internal, adopt))?;
     match adopted {
         Ok(true) => Ok(()),
         Ok(false) => Err(rejected(format!("the name {name} is already in use"))),

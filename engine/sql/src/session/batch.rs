@@ -129,7 +129,7 @@ impl SqlSession {
         let answers = &mut batch.progress.answers;
         answers.reserve_exact(statements.len() - answers.len());
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
-            self.begin_request(batch);
+            self.begin_request(batch)?;
             let (begun, was_open) = (Instant::now(), self.in_transaction());
             let mut commits = self.connection.watch().commit_count();
             let mut answer = match self.run_statement(statement, batch, &mut commits) {

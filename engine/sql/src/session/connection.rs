@@ -28,16 +28,20 @@ pub(super) enum Control {
     Begin,
     Commit,
     RollBack,
+    Savepoint,
+    Release,
     ListTemporaryObjects,
     /// It never runs, and so stays expired once SQLite has expired all statements.
     Sentinel,
 }
 
 /// The text of each [`Control`]. SQLite's own tables and those of a rebuild are not a client's.
-const CONTROLS: [&str; 5] = [
+const CONTROLS: [&str; 7] = [
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
+    "SAVEPOINT ringlite_flush",
+    "RELEASE ringlite_flush",
     "SELECT name FROM temp.sqlite_schema \
         WHERE name NOT GLOB 'sqlite_*' AND tbl_name NOT GLOB 'ringlite_dropped_*'",
     "SELECT 1",
@@ -157,6 +161,11 @@ impl SessionConnection {
             .any(|at| self.transaction_state(&at.schema) == ffi::SQLITE_TXN_WRITE)
     }
 
+    /// The same, or whether its transaction has written to the temporary database.
+    fn has_written(&self) -> bool {
+        self.has_write_lock() || self.transaction_state(c"temp") == ffi::SQLITE_TXN_WRITE
+    }
+
     /// Whether a transaction is open, other than an implicit one.
     pub(super) fn in_transaction(&self) -> bool {
         !self.sqlite().is_autocommit() && !self.has_implicit()
@@ -236,6 +245,10 @@ impl SessionConnection {
         let names = names.chain(["main"]);
         let has_changed = |name| ringlite_vfs::schema_may_have_changed(sqlite, name);
         let any_has_changed = names.clone().any(has_changed);
+        if any_has_changed && self.transaction_state(c"temp") == ffi::SQLITE_TXN_WRITE {
+            // The temporary schema is reloaded with any other. A failure would recur in the commit.
+            drop(self.flush_virtual_tables());
+        }
         if any_has_changed && renew_schema(sqlite) {
             names.for_each(|name| ringlite_vfs::note_schema_checked(sqlite, name));
         }
@@ -251,14 +264,38 @@ impl SessionConnection {
         }
     }
 
-    /// Precedes a change of `schema_version`, which makes SQLite reconnect the virtual tables. What
-    /// a full-text index has buffered must be written by then, and a savepoint does that.
+    /// Makes full-text indexes write what they have buffered, as any savepoint does. It must precede
+    /// a reload of the schema, which reconnects the virtual tables.
     pub(super) fn flush_virtual_tables(&self) -> Result<(), Error> {
-        let (internal, counts) = (self.internal(), self.counts());
-        let opened = internal.run("SAVEPOINT ringlite_flush");
-        let flushed = opened.and_then(|()| internal.run("RELEASE ringlite_flush"));
+        if !self.has_written() {
+            return Ok(());
+        }
+        let counts = self.counts();
+        let opened = self.run_control(Control::Savepoint);
+        let flushed = opened.and_then(|()| self.run_control(Control::Release));
         self.set_counts(counts);
         flushed
+    }
+
+    /// Runs `raise`, which changes `schema_version`, and reloads the schema before any virtual table
+    /// can buffer another write.
+    pub(super) fn change_schema_version<T>(&self, raise: impl FnOnce() -> T) -> Result<T, Error> {
+        self.flush_virtual_tables()?;
+        let counts = self.counts();
+        let raised = raise();
+        renew_schema(self.sqlite());
+        self.set_counts(counts);
+        Ok(raised)
+    }
+
+    /// Precedes a check of integrity. FTS5 would check the structure that it has cached for an
+    /// earlier query, and report later writes as corruption.
+    pub(super) fn reconnect_virtual_tables(&self) -> Result<(), Error> {
+        match self.has_written() {
+            // SQLite would forget that a rollback has to discard the transaction's schema.
+            true => Ok(()),
+            false => self.internal().run("PRAGMA writable_schema = RESET"),
+        }
     }
 
     /// Whether SQLite has expired all statements since the last call, as it does when it rolls back

@@ -48,7 +48,7 @@ impl ExpectedParameters<'_> {
 
     /// Whether the statement calls `changes()`, `last_insert_rowid()` or a similar function.
     pub(crate) fn reads_counts(&self) -> bool {
-        self.0.reads_counts()
+        self.0.reads_counts() && self.0.is_readonly()
     }
 }
 

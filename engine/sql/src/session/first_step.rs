@@ -126,6 +126,9 @@ impl SqlSession {
             };
         }
         let connection = &self.connection;
+        if statement.checks_integrity() {
+            connection.reconnect_virtual_tables()?;
+        }
         let binds_first = bind_before_snapshots(connection, statement, parameters)?;
         // A savepoint reads nothing, and its snapshots could only make a later write conflict.
         let is_savepoint = matches!(statement.control(), Some(Control::Savepoint));

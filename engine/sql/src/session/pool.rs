@@ -106,7 +106,10 @@ impl Pool {
     /// Takes the most recently used spare of a variant, or opens a connection.
     fn take(&self, variant: &Variant) -> Result<Cached, Error> {
         while let Some(Spare { cached, .. }) = self.take_spare(variant) {
-            if !cached.connection.is_ended() {
+            // SQLite cannot load an index that uses LIKE once a PRAGMA has replaced that function.
+            let cannot_reload = variant.0.replaces_like()
+                && ringlite_vfs::schema_may_have_changed(cached.connection.sqlite(), "main");
+            if !cannot_reload && !cached.connection.is_ended() {
                 return Ok(cached);
             }
         }

@@ -19,15 +19,18 @@ const SETTING_ADVICE: &str =
 
 impl SqlSession {
     /// Precedes each text of a batch.
-    pub(super) fn begin_request(&mut self, batch: &Batch) {
+    pub(super) fn begin_request(&mut self, batch: &Batch) -> Result<(), Error> {
         let (index, progress) = (batch.progress.answers.len(), &batch.progress);
         if index == 0 && progress.from == 0 {
             self.session.leftovers.clear();
         }
         let starts = index == 0 || batch.merged_at.contains(&index);
         if batch.is_standalone && starts && progress.from == 0 {
+            // An index that wrote its buffer for an earlier request would change this one's counts.
+            self.connection.flush_virtual_tables()?;
             self.set_counts(counts::UNSET);
         }
+        Ok(())
     }
 
     /// Follows each text, and records which one has created each part of the session's state.

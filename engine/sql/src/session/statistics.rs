@@ -45,17 +45,20 @@ pub(super) fn after_step(
     before: &Statistics,
 ) -> Result<(), Error> {
     let has_analyzed = !statement.analyzed().is_empty() && !statement.explains();
-    if !has_analyzed || before.is_some() && *before == read(connection) {
+    // A savepoint is impossible while a DELETE of statistics returns its rows.
+    let is_returning = statement.is_write_of_rows() && statement.returns_rows();
+    if !has_analyzed || is_returning || before.is_some() && *before == read(connection) {
         return Ok(());
     }
-    connection.flush_virtual_tables()?;
-    for schema in statement.analyzed() {
-        let (internal, schema) = (connection.internal(), quoted(schema));
-        let pragma = format!("PRAGMA {schema}.schema_version");
-        let next = (internal.number(&pragma)? as i32).wrapping_add(1);
-        connection.set_flag(DEFENSIVE, false)?;
-        let raised = internal.run(&format!("{pragma} = {next}"));
-        connection.set_flag(DEFENSIVE, true).and(raised)?;
-    }
-    Ok(())
+    let mut schemas = statement.analyzed().iter();
+    connection.change_schema_version(|| schemas.try_for_each(|it| raise_version(connection, it)))?
+}
+
+fn raise_version(connection: &SessionConnection, schema: &str) -> Result<(), Error> {
+    let (internal, schema) = (connection.internal(), quoted(schema));
+    let pragma = format!("PRAGMA {schema}.schema_version");
+    let next = (internal.number(&pragma)? as i32).wrapping_add(1);
+    connection.set_flag(DEFENSIVE, false)?;
+    let raised = internal.run(&format!("{pragma} = {next}"));
+    connection.set_flag(DEFENSIVE, true).and(raised)
 }

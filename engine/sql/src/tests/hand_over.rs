@@ -159,6 +159,86 @@ fn new_statistics_reach_every_connection() {
 }
 
 #[test]
+fn removed_statistics_leave_the_connection_that_has_removed_them() {
+    let schema = "CREATE TABLE u (id INTEGER PRIMARY KEY, a, b);
+        CREATE INDEX by_a ON u (a, id); CREATE INDEX by_b ON u (b, id DESC);
+        WITH n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 200)
+        INSERT INTO u (a, b) SELECT i / 2, 0 FROM n";
+    let query = "SELECT id FROM u WHERE a = 0 AND b = 0";
+    for remove in ["DROP TABLE", "DELETE FROM"] {
+        let (_directory, mut sql) = two_sessions();
+        write_as(&mut sql, SESSION, schema);
+        assert_eq!(first_value(&mut sql, OTHER, query), "2");
+        write_as(&mut sql, SESSION, "ANALYZE");
+        assert_eq!(first_value(&mut sql, OTHER, query), "1");
+        let both = format!("{remove} sqlite_stat1; {remove} sqlite_stat4");
+        write_as(&mut sql, SESSION, &both);
+        assert_eq!(first_value(&mut sql, OTHER, query), "2", "{remove}");
+    }
+}
+
+#[test]
+fn a_session_with_its_own_like_outlasts_an_analyze() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(&mut sql, OTHER, "CREATE INDEX i ON t (a) WHERE a LIKE 'x%'");
+    write_as(&mut sql, SESSION, "PRAGMA case_sensitive_like = ON");
+    let query = "SELECT count(*) + ('a' LIKE 'A') FROM log";
+    for _ in 0..2 {
+        assert_eq!(first_value(&mut sql, SESSION, query), "0");
+        write_as(&mut sql, OTHER, "ANALYZE");
+    }
+}
+
+#[test]
+fn a_check_of_integrity_does_not_use_what_a_full_text_query_has_cached() {
+    for check in ["PRAGMA integrity_check", "SELECT * FROM pragma_quick_check"] {
+        let (_directory, mut sql) = two_sessions();
+        let insert = "INSERT INTO f VALUES ('apple')";
+        write_as(&mut sql, OTHER, "CREATE VIRTUAL TABLE f USING fts5 (body)");
+        write_as(&mut sql, SESSION, "PRAGMA recursive_triggers = ON");
+        write_as(&mut sql, OTHER, insert);
+        assert_eq!(
+            first_value(&mut sql, SESSION, "SELECT * FROM f('apple')"),
+            "apple"
+        );
+        write_as(&mut sql, OTHER, insert);
+        assert_eq!(first_value(&mut sql, SESSION, check), "ok", "{check}");
+    }
+}
+
+#[test]
+fn an_analyze_keeps_the_buffer_of_a_temporary_full_text_index() {
+    let insert = "INSERT INTO f VALUES ('apple');";
+    for analyst in [SESSION, OTHER] {
+        let (_directory, mut sql) = two_sessions();
+        let schema = "CREATE INDEX i ON t (a); CREATE VIRTUAL TABLE temp.f USING fts5 (body)";
+        write_as(&mut sql, SESSION, schema);
+        write_as(&mut sql, SESSION, &format!("BEGIN; {insert}"));
+        write_as(&mut sql, analyst, "ANALYZE main");
+        let rest = format!("{insert} {insert} INSERT INTO log VALUES (1); {insert} COMMIT");
+        write_as(&mut sql, SESSION, &rest);
+        let found = "SELECT count(*) FROM f('apple')";
+        assert_eq!(first_value(&mut sql, SESSION, found), "4");
+        assert_eq!(
+            first_value(&mut sql, SESSION, "PRAGMA temp.integrity_check"),
+            "ok"
+        );
+    }
+}
+
+#[test]
+fn a_delete_of_statistics_can_return_them() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(&mut sql, SESSION, "INSERT INTO log VALUES (1); ANALYZE log");
+    let delete = Work::query("DELETE FROM sqlite_stat1 RETURNING tbl", Vec::new());
+    let deleted = run(&mut sql, delete);
+    assert!(
+        matches!(deleted, Outcome::Reply(Reply::Rows(_))),
+        "{deleted:?}"
+    );
+}
+
+#[test]
 fn a_new_schema_version_keeps_what_its_transaction_has_written_to_a_full_text_index() {
     let adopt = r#"PRAGMA adopt_virtual_table = '["v", "CREATE VIRTUAL TABLE v USING dbstat"]'"#;
     let cases = ["fts4", "fts5"].map(|module| [(module, "ANALYZE"), (module, adopt)]);

@@ -66,6 +66,28 @@ fn merged_requests_do_not_see_the_counts_of_each_other() {
 }
 
 #[test]
+fn a_full_text_write_of_a_merged_request_does_not_change_the_rowid_of_the_next() {
+    let (_directory, mut sql) = two_sessions();
+    write_as(
+        &mut sql,
+        SESSION,
+        "CREATE VIRTUAL TABLE f USING fts4 (body)",
+    );
+    let texts = [
+        "INSERT INTO f VALUES ('apple')",
+        "INSERT INTO t (id) VALUES (41)",
+        "INSERT INTO t (id) VALUES (last_insert_rowid() + 1), (7)",
+    ];
+    let merged = Batch {
+        merged_at: [1].into(),
+        is_transaction: true,
+        ..request(&texts)
+    };
+    assert_eq!(failures(&mut sql, merged, ""), (3, vec![]));
+    assert_eq!(first_value(&mut sql, OTHER, "SELECT max(id) FROM t"), "42");
+}
+
+#[test]
 fn the_statement_whose_state_is_left_behind_fails() {
     let (create, insert) = ("CREATE TEMP TABLE own (a)", "INSERT INTO log VALUES (1)");
     let other = "CREATE TEMP VIEW other AS SELECT 1";

@@ -85,6 +85,9 @@ impl Model {
         let mut answer = None;
         for sql in statement.parts() {
             self.reload_outside_snapshot();
+            if sql.contains("PRAGMA optimize") && self.is_attached() {
+                return response::rejection("while databases are attached");
+            }
             self.has_analyzed |= sql.contains("ANALYZE") || sql.contains("PRAGMA optimize");
             let optimize = match sql.contains("PRAGMA optimize") && self.is_query_only() {
                 true => "PRAGMA nothing_at_all",

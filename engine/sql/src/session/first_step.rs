@@ -91,6 +91,9 @@ impl SqlSession {
         parameters: &[Value],
         counts: SessionCounts,
     ) -> Result<Step, Stop> {
+        if statement.checks_integrity() {
+            self.connection.reconnect_virtual_tables()?;
+        }
         for _ in 0..START_ATTEMPTS_MAX {
             self.connection.set_counts(counts);
             if let Some(step) = self.try_start(statement, parameters)? {
@@ -126,9 +129,6 @@ impl SqlSession {
             };
         }
         let connection = &self.connection;
-        if statement.checks_integrity() {
-            connection.reconnect_virtual_tables()?;
-        }
         let binds_first = bind_before_snapshots(connection, statement, parameters)?;
         // A savepoint reads nothing, and its snapshots could only make a later write conflict.
         let is_savepoint = matches!(statement.control(), Some(Control::Savepoint));

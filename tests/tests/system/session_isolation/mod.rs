@@ -36,10 +36,10 @@ const REPORTED_LINES_MAX: usize = 40;
 /// How often a seed runs if unplanned elections interrupt it.
 const ATTEMPTS_MAX: usize = 5;
 
-/// These seeds have different topics.
+/// These seeds have different topics. The last checks integrity with an attached database.
 #[test]
 fn a_few_seeds_respond_as_sqlite_does() {
-    run_seeds("9,11,12,18,24,27,38,49,55");
+    run_seeds("9,11,12,18,24,27,38,49,55,244657830523");
 }
 
 #[test]

@@ -27,7 +27,8 @@ const FINAL_QUERIES: [&str; 8] = [
     "SELECT * FROM notes",
     "SELECT * FROM orders",
     "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB '*ringlite*' ORDER BY name",
-    "SELECT * FROM sqlite_stat1 WHERE tbl NOT GLOB '*ringlite*' ORDER BY tbl, idx",
+    // A full-text index may have written its buffer at other times, and so has other segments.
+    "SELECT * FROM sqlite_stat1 WHERE tbl NOT GLOB '*_*' ORDER BY tbl, idx",
 ];
 
 /// The error describes a difference from the model.

@@ -9,6 +9,7 @@ mod exposure;
 mod policy;
 
 use std::ffi::{CStr, c_void};
+use std::hash::{BuildHasher as _, RandomState};
 use std::mem::take;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicPtr;
@@ -107,6 +108,10 @@ pub(super) struct Observed {
     pub(super) touches_connection: bool,
     /// It sets a PRAGMA that is neither a setting nor stored, or reads `data_version`.
     has_untracked_pragma: bool,
+    /// It is `PRAGMA data_version`.
+    is_data_version: bool,
+    /// If so, that of its connection, and otherwise 0.
+    pub(super) data_version_base: u32,
     /// The schemas whose statistics it renews.
     pub(super) analyzed: Vec<Box<str>>,
     /// If it is a `PRAGMA optimize` that would skip some tables: one that considers all.
@@ -172,6 +177,8 @@ impl Observed {
                 // A full-text index reads it for itself, within another statement.
                 let is_data_version =
                     self.actions == 1 && pragma_name.eq_ignore_ascii_case("data_version");
+                self.is_data_version |= is_data_version;
+                self.reads_counts |= is_data_version;
                 self.has_untracked_pragma |= is_data_version
                     || self.subject == Some(Subject::OtherPragma)
                         && (is_temporary || pragmas::changes_session(pragma_name, pragma_value));
@@ -294,6 +301,11 @@ struct State {
     observed: Observed,
     /// Whether [`Observed::has_untracked_pragma`] has held for any statement.
     has_untracked_pragma: bool,
+    /// A random number that is added to `PRAGMA data_version`. SQLite counts from the same number
+    /// on each connection, so a session would miss the commits before a failover.
+    data_version_base: u32,
+    /// Whether a virtual table has compiled a write to its options, as FTS5 does for `rank`.
+    has_configured_table: bool,
     /// The last `PRAGMA cache_size` of the main database that has taken effect.
     cache_size: Option<i64>,
     /// The permissions of the session's user. `None` allows everything.
@@ -331,9 +343,14 @@ impl State {
         }
         self.observed.note(context);
         self.observed.note_analysis(context);
+        if self.observed.is_data_version {
+            self.observed.data_version_base = self.data_version_base;
+        }
         self.observed.classify(context);
         if self.call == Call::Prepare {
             self.observed.columns.note(context);
+        } else if let AuthAction::Insert { table_name } = context.action {
+            self.has_configured_table |= table_name.ends_with("_config");
         }
         if self.distrusts_selects && context.action == AuthAction::Select {
             self.observed.needs.add(None, Permissions::READ);
@@ -508,6 +525,11 @@ pub(super) fn note_untracked_pragma(connection: &Connection) {
     }
 }
 
+/// Whether a virtual table may have options in memory that a rollback has removed from the file.
+pub(super) fn has_configured_table(connection: &Connection) -> bool {
+    state_of(connection).is_some_and(|state| lock(state).has_configured_table)
+}
+
 /// The `cache_size` of a connection, if it has been set.
 pub(super) fn cache_size(connection: &Connection) -> Option<i64> {
     lock(state_of(connection)?).cache_size
@@ -596,6 +618,8 @@ pub(super) fn install(
         call: Call::Prepare,
         observed: Observed::default(),
         has_untracked_pragma: false,
+        has_configured_table: false,
+        data_version_base: (RandomState::new().hash_one(()) >> 34) as u32,
         cache_size: None,
         allowed: None,
         settings: Settings::NONE,

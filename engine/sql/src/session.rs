@@ -38,6 +38,7 @@ mod script;
 mod statement_cache;
 mod statistics;
 mod value;
+mod virtual_tables;
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -91,6 +91,8 @@ pub(super) struct Statement {
     is_outdated: bool,
     optimizes: bool,
     checks_integrity: bool,
+    /// It is added to the integers of its rows, and is 0 except for `PRAGMA data_version`.
+    integer_base: u32,
     is_costly: bool,
     analyzed: Vec<Box<str>>,
     grows_connection: bool,
@@ -166,6 +168,7 @@ impl Statement {
             is_outdated: false,
             optimizes: observed.optimizes,
             checks_integrity: observed.checks_integrity,
+            integer_base: observed.data_version_base * u32::from(columns == 1),
             is_costly: observed.is_costly,
             analyzed: observed.analyzed,
             grows_connection: observed.grows_connection,

@@ -123,8 +123,9 @@ fn each_row_of_the_table_of_pragmas_is_true() {
                     let found = rows(&database, sql);
                     let expected = plain.query(sql, &[]).unwrap().rows;
                     match pragma {
-                        // The file names and the functions are different on purpose.
+                        // The file names, versions and functions are different on purpose.
                         "database_list" => assert_eq!(found[0][2], Value::Text(name.clone())),
+                        "data_version" => assert!(matches!(found[0][..], [Value::Integer(_)])),
                         "function_list" => assert!(found.len() > expected.len()),
                         _ => assert_eq!(found, expected, "{sql}"),
                     }
@@ -176,8 +177,10 @@ fn the_limits_of_the_document_hold() {
     // What is at the limit succeeds, and what is one above it does not.
     let check = |what: &str, value: usize, sql: &dyn Fn(usize) -> String| {
         let value = limit(what).min(value);
+        let is_bound = what.starts_with("parameters");
+        let nulls = vec![Value::Null; if is_bound { value } else { 0 }];
         database
-            .query(&sql(value), ())
+            .query(&sql(value), nulls)
             .unwrap_or_else(|error| panic!("{what}: {value} of them fail: {error}"));
         let error = database.query(&sql(value + 1), ()).unwrap_err();
         assert!(matches!(error, Error::Sqlite { .. }), "{what}: {error:?}");
@@ -360,7 +363,7 @@ fn what_breaks_replication_or_the_node_is_refused_with_the_reason() {
             "ATTACH ('o' || 'ther.db') AS other",
             "ATTACH is not allowed",
         ),
-        ("ATTACH ?1 AS other", "ATTACH is not allowed"),
+        ("ATTACH 'a' || 'b' AS other", "ATTACH is not allowed"),
         ("DETACH main", "cannot detach database main"),
         (
             "SELECT load_extension('libm')",

@@ -46,7 +46,7 @@ pub(super) fn adopt_virtual_table(
         Ok::<_, rusqlite::Error>(true)
     };
     let (adopted, _) =
-        connection.change_schema_version(|| authorizer::observe(sqlite, Call::Internal, adopt))?;
+        connection.reload_schema_after(|| authorizer::observe(sqlite, Call::Internal, adopt))?;
     match adopted {
         Ok(true) => Ok(()),
         Ok(false) => Err(rejected(format!("the name {name} is already in use"))),

@@ -17,6 +17,7 @@ use super::connection::SessionConnection;
 use super::exposure::error_of;
 use super::rebuild::new_name;
 use super::savepoint::atomically;
+use crate::authorizer;
 use crate::capture::{Recorder, Table};
 use crate::schemas::SessionDatabase;
 use crate::statement::{CapturePragma, Statement, Step, renew_schema};
@@ -112,6 +113,12 @@ impl ChangeCapture {
                 }
             }
             if is_one_of(first, &["BEGIN", "EXPLAIN", "PRAGMA", "VACUUM"]) {
+                return Ok(false);
+            }
+            // The recorder could not begin, and a statement that changes nothing must succeed.
+            if authorizer::settings(connection.sqlite()).is_query_only()
+                && connection.internal().number("PRAGMA query_only")? != 0
+            {
                 return Ok(false);
             }
         }

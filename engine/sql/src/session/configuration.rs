@@ -110,13 +110,18 @@ impl Configuration {
             Some(Subject::OtherPragma) => {}
             _ => {
                 self.trailing.clear();
-                if std::mem::take(&mut self.has_unused) {
-                    let unused = std::mem::take(&mut self.unused);
-                    unused.iter().for_each(|at| self.used.set(at));
-                }
+                self.note_use();
             }
         }
         Ok(())
+    }
+
+    /// Records that a statement has run, or failed, with the current settings.
+    pub(super) fn note_use(&mut self) {
+        if std::mem::take(&mut self.has_unused) {
+            let unused = std::mem::take(&mut self.unused);
+            unused.iter().for_each(|at| self.used.set(at));
+        }
     }
 
     /// Takes the settings that no statement has followed, and that can leave or remove a mark.

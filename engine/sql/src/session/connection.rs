@@ -161,11 +161,6 @@ impl SessionConnection {
             .any(|at| self.transaction_state(&at.schema) == ffi::SQLITE_TXN_WRITE)
     }
 
-    /// The same, or whether its transaction has written to the temporary database.
-    fn has_written(&self) -> bool {
-        self.has_write_lock() || self.transaction_state(c"temp") == ffi::SQLITE_TXN_WRITE
-    }
-
     /// Whether a transaction is open, other than an implicit one.
     pub(super) fn in_transaction(&self) -> bool {
         !self.sqlite().is_autocommit() && !self.has_implicit()
@@ -261,40 +256,6 @@ impl SessionConnection {
         if self.has_write_lock() && !renew_schema(self.sqlite()) {
             // This discards the cached schema too.
             drop(self.roll_back());
-        }
-    }
-
-    /// Makes full-text indexes write what they have buffered, as any savepoint does. It must precede
-    /// a reload of the schema, which reconnects the virtual tables.
-    pub(super) fn flush_virtual_tables(&self) -> Result<(), Error> {
-        if !self.has_written() {
-            return Ok(());
-        }
-        let counts = self.counts();
-        let opened = self.run_control(Control::Savepoint);
-        let flushed = opened.and_then(|()| self.run_control(Control::Release));
-        self.set_counts(counts);
-        flushed
-    }
-
-    /// Runs `raise`, which changes `schema_version`, and reloads the schema before any virtual table
-    /// can buffer another write.
-    pub(super) fn change_schema_version<T>(&self, raise: impl FnOnce() -> T) -> Result<T, Error> {
-        self.flush_virtual_tables()?;
-        let counts = self.counts();
-        let raised = raise();
-        renew_schema(self.sqlite());
-        self.set_counts(counts);
-        Ok(raised)
-    }
-
-    /// Precedes a check of integrity. FTS5 would check the structure that it has cached for an
-    /// earlier query, and report later writes as corruption.
-    pub(super) fn reconnect_virtual_tables(&self) -> Result<(), Error> {
-        match self.has_written() {
-            // SQLite would forget that a rollback has to discard the transaction's schema.
-            true => Ok(()),
-            false => self.internal().run("PRAGMA writable_schema = RESET"),
         }
     }
 
@@ -396,7 +357,7 @@ impl SessionConnection {
         self.control(control)?.run_unobserved()
     }
 
-    fn run_control(&self, control: Control) -> Result<(), Error> {
+    pub(super) fn run_control(&self, control: Control) -> Result<(), Error> {
         let mut statement = self.control(control)?;
         let stepped = self.step_only(&mut statement);
         drop(statement.reset());

@@ -84,6 +84,7 @@ impl SessionConnection {
         self.sqlite().is_autocommit()
             && self.has_no_snapshot()
             && !self.watch().has_failed_comparison()
+            && !authorizer::has_configured_table(self.sqlite())
             && !self.is_ended()
     }
 

@@ -35,6 +35,9 @@ impl SqlSession {
 
     /// Follows each text, and records which one has created each part of the session's state.
     pub(super) fn note_leftovers(&mut self, batch: &Batch) {
+        if let Some((StatementResult::Failed(_), _)) = batch.progress.answers.last() {
+            self.session.configuration.note_use();
+        }
         let (now, index) = (self.leftovers(batch), batch.progress.answers.len() - 1);
         let earlier = std::mem::take(&mut self.session.leftovers);
         for error in now {

@@ -4,13 +4,9 @@
 //! raises the schema version.
 
 use ringlite_replica::Error;
-use ringlite_syntax::literal::quoted;
-use rusqlite::config::DbConfig;
 
 use super::connection::SessionConnection;
 use crate::statement::Statement;
-
-const DEFENSIVE: DbConfig = DbConfig::SQLITE_DBCONFIG_DEFENSIVE;
 
 /// The rows of `sqlite_stat1`, if they were read and that table exists.
 pub(super) type Statistics = Option<Vec<Vec<String>>>;
@@ -32,10 +28,12 @@ pub(super) fn before_step(
     statement: &Statement,
 ) -> Result<(), Error> {
     let may_analyze = statement.optimizes() || !statement.analyzed().is_empty();
-    match may_analyze && !statement.explains() {
-        true => connection.begin_implicit(statement),
-        false => Ok(()),
+    if !may_analyze || statement.explains() {
+        return Ok(());
     }
+    // An index that wrote its buffer during the statement would change the session's counts.
+    connection.flush_virtual_tables()?;
+    connection.begin_implicit(statement)
 }
 
 /// Follows a successful first step, in which all analysis takes place.
@@ -51,14 +49,6 @@ pub(super) fn after_step(
         return Ok(());
     }
     let mut schemas = statement.analyzed().iter();
-    connection.change_schema_version(|| schemas.try_for_each(|it| raise_version(connection, it)))?
-}
-
-fn raise_version(connection: &SessionConnection, schema: &str) -> Result<(), Error> {
-    let (internal, schema) = (connection.internal(), quoted(schema));
-    let pragma = format!("PRAGMA {schema}.schema_version");
-    let next = (internal.number(&pragma)? as i32).wrapping_add(1);
-    connection.set_flag(DEFENSIVE, false)?;
-    let raised = internal.run(&format!("{pragma} = {next}"));
-    connection.set_flag(DEFENSIVE, true).and(raised)
+    let raise = || schemas.try_for_each(|it| connection.raise_schema_version(it, 1));
+    connection.reload_schema_after(raise)?
 }

@@ -84,7 +84,8 @@ impl Statement {
             };
             Ok(match ffi::sqlite3_column_type(self.raw, column) {
                 ffi::SQLITE_INTEGER => {
-                    ValueRef::Integer(ffi::sqlite3_column_int64(self.raw, column))
+                    let value = ffi::sqlite3_column_int64(self.raw, column);
+                    ValueRef::Integer(value + i64::from(self.integer_base))
                 }
                 ffi::SQLITE_FLOAT => ValueRef::Real(ffi::sqlite3_column_double(self.raw, column)),
                 ffi::SQLITE_TEXT => {

@@ -191,7 +191,12 @@ fn a_session_with_its_own_like_outlasts_an_analyze() {
 
 #[test]
 fn a_check_of_integrity_does_not_use_what_a_full_text_query_has_cached() {
-    for check in ["PRAGMA integrity_check", "SELECT * FROM pragma_quick_check"] {
+    let (pragma, query) = ("PRAGMA integrity_check", "SELECT * FROM pragma_quick_check");
+    for (check, begin) in [
+        (pragma, "BEGIN"),
+        (query, "BEGIN"),
+        (pragma, "BEGIN IMMEDIATE"),
+    ] {
         let (_directory, mut sql) = two_sessions();
         let insert = "INSERT INTO f VALUES ('apple')";
         write_as(&mut sql, OTHER, "CREATE VIRTUAL TABLE f USING fts5 (body)");
@@ -202,7 +207,12 @@ fn a_check_of_integrity_does_not_use_what_a_full_text_query_has_cached() {
             "apple"
         );
         write_as(&mut sql, OTHER, insert);
-        assert_eq!(first_value(&mut sql, SESSION, check), "ok", "{check}");
+        write_as(&mut sql, SESSION, begin);
+        assert_eq!(
+            first_value(&mut sql, SESSION, check),
+            "ok",
+            "{begin}; {check}"
+        );
     }
 }
 
@@ -224,6 +234,39 @@ fn an_analyze_keeps_the_buffer_of_a_temporary_full_text_index() {
             "ok"
         );
     }
+}
+
+#[test]
+fn an_option_of_a_full_text_index_does_not_outlast_its_rollback() {
+    let (_directory, mut sql) = two_sessions();
+    let schema = "CREATE VIRTUAL TABLE f USING fts5 (body); INSERT INTO f VALUES ('apple')";
+    write_as(&mut sql, SESSION, schema);
+    let query = "SELECT body FROM f('apple') ORDER BY rank";
+    let option = "BEGIN; INSERT INTO f (f, rank) VALUES ('rank', 'missing()')";
+    write_as(&mut sql, SESSION, option);
+    assert!(first_value(&mut sql, SESSION, query).contains("missing"));
+    write_as(&mut sql, SESSION, "ROLLBACK");
+    assert_eq!(first_value(&mut sql, OTHER, query), "apple");
+}
+
+#[test]
+fn an_analyze_keeps_the_counts_after_a_full_text_write() {
+    let (_directory, mut sql) = two_sessions();
+    let schema = "CREATE VIRTUAL TABLE f USING fts4 (body); ANALYZE log";
+    write_as(&mut sql, SESSION, schema);
+    let writes = "BEGIN; INSERT INTO f (rowid, body) VALUES (51, 'apple'); ANALYZE log";
+    write_as(&mut sql, SESSION, writes);
+    let rowid = first_value(&mut sql, SESSION, "SELECT last_insert_rowid()");
+    assert_eq!(rowid, "51");
+}
+
+#[test]
+fn a_data_version_is_not_that_of_another_connection() {
+    let (_directory, mut sql) = two_sessions();
+    let mut read = |session| first_value(&mut sql, session, "PRAGMA data_version");
+    let own = read(SESSION);
+    assert_ne!(read(OTHER), own);
+    assert_eq!(read(SESSION), own);
 }
 
 #[test]
@@ -391,7 +434,11 @@ fn a_reader_does_not_report_counts_that_only_a_session_has() {
     let database = sql.database(id(1)).unwrap();
     database.show_committed(&database.commit_point()).unwrap();
     let mut reader = reader::Reader::connect(id(1), database).unwrap();
-    for query in ["SELECT * FROM latest", "SELECT * FROM pragma_data_version"] {
+    for query in [
+        "SELECT * FROM latest",
+        "SELECT * FROM pragma_data_version",
+        "PRAGMA data_version",
+    ] {
         let read = reader.query(query, &[], 99, &RunLimits::default());
         let is_rejected = matches!(read, Ok(Err(error)) if reader::needs_session(&error));
         assert!(is_rejected, "{query}");

@@ -52,6 +52,16 @@ fn a_count_cannot_be_read_before_the_request_has_set_it() {
 }
 
 #[test]
+fn a_setting_that_has_made_a_statement_fail_is_not_unused() {
+    let (_directory, mut sql) = two_sessions();
+    let texts = ["PRAGMA query_only = ON", "INSERT INTO log VALUES (1)"];
+    assert_eq!(
+        failures(&mut sql, request(&texts), "readonly"),
+        (2, vec![1])
+    );
+}
+
+#[test]
 fn merged_requests_do_not_see_the_counts_of_each_other() {
     let (_directory, mut sql) = two_sessions();
     let (insert, follow) = (

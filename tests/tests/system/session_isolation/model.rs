@@ -65,7 +65,7 @@ impl Model {
         rows.iter().map(|row| format!("{row:?}")).collect()
     }
 
-    fn is_query_only(&mut self) -> bool {
+    pub(super) fn is_query_only(&mut self) -> bool {
         (self
             .connection()
             .pragma_query_value(None, "query_only", |row| row.get(0)))

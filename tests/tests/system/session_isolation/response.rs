@@ -55,7 +55,19 @@ pub(super) fn matches(found: &Response, expected: &Response) -> bool {
         let words = expected["error"].as_str().unwrap();
         return found["error"].as_str().is_some_and(|it| it.contains(words));
     }
+    let is_plan = expected["columns"][2] == "notused";
+    let [found, expected] = &[found, expected].map(|it| without_costs(it, is_plan));
     let mut fields = found.as_object().unwrap().iter();
     has_failed(found) == has_failed(expected)
         && fields.all(|(name, value)| expected.get(name) == Some(value))
+}
+
+/// The cost in a query plan also depends on which connection has created or dropped an index.
+fn without_costs(response: &Response, is_plan: bool) -> Response {
+    let mut response = response.clone();
+    if is_plan {
+        let rows = response.get_mut("rows").and_then(Response::as_array_mut);
+        rows.into_iter().flatten().for_each(|row| row[2] = json!(0));
+    }
+    response
 }

@@ -88,8 +88,11 @@ impl Scenario<'_> {
         };
         session.is_reader = false;
         let mut statements = vec![Statement::plain(self.random.choice(BEGINS).unwrap())];
+        // A batch that writes takes the lock at once, so `query_only` would fail its first step.
+        let may_write = !session.model.is_query_only();
+        let accepts = |it: &Statement| !it.is_script() && (may_write || !it.needs_write_lock());
         for _ in 0..self.random.usize(1..4) {
-            statements.push(self.generator.next(|it| !it.is_script()));
+            statements.push(self.generator.next(accepts));
         }
         statements.push(Statement::plain("COMMIT"));
         let mut expected = Vec::new();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlite::wire::{FailureCode, Response, WireError};
 use ringlite::{ClientError, NodeError};
+use ringlite_protocol::{FailureCode, Response, WireError};
 
 use crate::outcome::Failure;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
-use ringlite::StageTimes;
+use ringlite_runtime::stages::StageTimes;
 
 use crate::directory::RunDirectory;
 use crate::error::MeasureError;

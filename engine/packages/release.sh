@@ -59,7 +59,7 @@ pack_deb() { $scripts/deb.sh "$built/ringlite" "$out"; }
 pack_python() {
   link_library ringlite_python cdylib "$work/module.so" \
     -C "link-arg=$(cc -print-file-name=libgcc_s.so.1)"
-  RINGLITE_MODULE=$work/module.so engine/python/wheel.sh "$out"
+  NATIVE_MODULE=$work/module.so engine/python/wheel.sh "$out"
 }
 
 pack_c() {

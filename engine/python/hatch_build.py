@@ -27,7 +27,7 @@ class NativeModule(BuildHookInterface):  # type: ignore[type-arg]
         repository = Path(self.root).parents[1]
         if not shutil.which("cargo"):
             raise RuntimeError("building ringlite needs Rust (https://rustup.rs) and a C compiler")
-        given = os.environ.get("RINGLITE_MODULE")
+        given = os.environ.get("NATIVE_MODULE")
         module = Path(given) if given else build(repository)
         # The directory lives as long as this hook, which outlasts the writing of the wheel.
         self.work = tempfile.TemporaryDirectory()

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds the wheel for Python 3.10 and newer: wheel.sh DIRECTORY
 # Prints the path of the wheel. PYTHON names an interpreter that has pip, by default python3. If
-# RINGLITE_MODULE names a built libringlite_python.so, nothing is compiled.
+# NATIVE_MODULE names a built libringlite_python.so, nothing is compiled.
 set -euo pipefail
 out=$(realpath "$1")
-export RINGLITE_MODULE=${RINGLITE_MODULE:+$(realpath "$RINGLITE_MODULE")}
+export NATIVE_MODULE=${NATIVE_MODULE:+$(realpath "$NATIVE_MODULE")}
 export PYTHONDONTWRITEBYTECODE=1
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

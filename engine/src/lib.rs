@@ -46,17 +46,14 @@ pub mod internals;
 
 pub use ringlite_api::{
     AsyncClient, ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder,
-    OpenTransaction, Params, Prepared, Row, RowStream, Rows, StatementKind, StatementText,
-    Statements, ToValue, Tx, from_sql, params,
+    OpenTransaction, Params, Prepared, Row, RowStream, Rows, Statements, ToValue, Tx, from_sql,
+    params,
 };
-#[doc(hidden)]
-pub use ringlite_api::{Parameters, Transaction};
 pub use ringlite_changes::{
     Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
 };
 pub use ringlite_client::{Client, ClientError, ClientOptions};
 pub use ringlite_log::StorageError;
-pub use ringlite_node::local_cluster;
 pub use ringlite_node::startup::NodeError;
 pub use ringlite_protocol::backup_head::BackupHead;
 pub use ringlite_protocol::position::Position;
@@ -66,9 +63,6 @@ pub use ringlite_replica::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Error, ErrorKind, Result, ShardPlace,
     shard_of,
 };
-pub use ringlite_runtime::machine::{cores::cores, probe};
-pub use ringlite_runtime::slow_commits::SlowCommits;
-pub use ringlite_runtime::stages::{Stage, StageTimes};
 pub use ringlite_runtime::tls::{TlsError, TlsFiles};
 pub use ringlite_session::{ChangeStart, InterruptHandle};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
@@ -85,15 +79,10 @@ pub mod cli {
     pub use ringlite_cli::{fuzz_events, fuzz_import, fuzz_script};
 }
 
-/// A blocking client for a Ringlite or dqlite cluster, over one TCP connection.
-///
-/// As the protocol requires, it has one request in flight at a time. It never retries a request,
-/// because only the caller knows whether that is safe. After [`ClientError::is_not_leader`] or a
-/// lost connection, call [`Client::reconnect`].
+/// The arguments and results of the blocking [`Client`].
 pub mod client {
     pub use ringlite_client::{
-        Client, ClientError, ClientOptions, DatabaseDigest, Executed, Leader, PreparedStatement,
-        SourceFile, TriedAddress,
+        DatabaseDigest, Executed, Leader, PreparedStatement, SourceFile, TriedAddress,
     };
 }
 
@@ -102,24 +91,9 @@ pub mod http {
     pub use ringlite_http::serve;
 }
 
-/// A codec for version 1 of the dqlite wire protocol, for both clients and servers. It does no IO.
-///
-/// A connection starts with one little-endian word, the [`wire::PROTOCOL_VERSION`], which gets no
-/// response. Each message is then a [`wire::FrameHeader`] and a body of 8-byte words.
-///
-/// Input is untrusted. Every count is checked against the available bytes before memory is
-/// allocated, and every defect is a [`wire::WireError`], which says whether the connection remains
-/// usable.
-///
-/// Request and response types from 0x80 are Ringlite's extensions.
+/// Types of dqlite's protocol that [`Client`] and [`Node`] take or return.
 pub mod wire {
-    pub use ringlite_protocol::{
-        BODY_BYTES_MAX, ClusterFormat, DatabaseEntry, DumpFile, FRAME_BYTES_MAX,
-        FRAME_HEADER_BYTES, FailureCode, FrameHeader, MemberEntry, PARAMETERS_MAX, PROTOCOL_LEGACY,
-        PROTOCOL_VERSION, Password, Principal, Request, Response, Role, ServerEntry, TypeCode,
-        VFS_NAME, WORD_BYTES, WireError, decode_servers, dump_around, encode_execute,
-        encode_execute_sql, encode_query, encode_query_sql, encode_rows,
-    };
+    pub use ringlite_protocol::{DatabaseEntry, Role, ServerEntry, WireError};
 }
 
 /// Types that describe a cluster, as found in a node's status and in errors.

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
-use ringlite::{Error, Node, NodeError, ReadLevel, params, shard_of};
+use ringlite::{Error, Node, NodeError, ReadLevel, Statements as _, params, shard_of};
+use ringlite_node::local_cluster::free_addresses;
 
 /// Each test has the processor for itself, as one of them looks at who uses it.
 static ALONE: Mutex<()> = Mutex::new(());
@@ -154,12 +154,17 @@ fn a_transaction_spans_the_databases_of_one_shard_alone() {
             .unwrap();
     }
     let main = node.database("main").unwrap();
-    let both = main.transaction_over(&["main.more"]).unwrap();
+    let both = main.with_attached(&["main.more"]).begin().unwrap();
     both.execute("INSERT INTO t VALUES (1)", ()).unwrap();
     both.execute("INSERT INTO \"main.more\".t VALUES (1)", ())
         .unwrap();
     both.commit().unwrap();
-    let refusal = main.transaction_over(&[other]).err().unwrap().to_string();
+    let refusal = main
+        .with_attached(&[other])
+        .begin()
+        .err()
+        .unwrap()
+        .to_string();
     assert!(refusal.contains("another shard"), "{refusal}");
     let refusal = main
         .execute(&format!("ATTACH '{other}' AS o"), ())
@@ -341,7 +346,7 @@ fn calls_go_to_the_leader_of_each_shard_from_every_node() {
             database
                 .execute("INSERT INTO t VALUES (?)", params![n as i64])
                 .unwrap();
-            let transaction = database.transaction().unwrap();
+            let transaction = database.begin().unwrap();
             transaction.execute("INSERT INTO t VALUES (9)", ()).unwrap();
             transaction.commit().unwrap();
             let rows = database.query("SELECT n FROM t", ()).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! `RAFT_SEEDS` sets how many seeds run (300 by default), and `RAFT_SEED` runs a single one:
 //! `RAFT_SEED=17 cargo test -p ringlite-raft --test
-//! cluster`. In a build with the feature `mutations`, `RINGLITE_MUTATION` enables a known bug.
+//! cluster`. In a build with the feature `mutations`, `SIM_MUTATION` enables a known bug.
 
 mod sim;
 
@@ -35,7 +35,7 @@ fn setting(name: &str) -> Option<u64> {
 #[test]
 fn all_invariants_hold_under_faults_and_the_cluster_heals() {
     #[cfg(feature = "mutations")]
-    if let Ok(name) = std::env::var("RINGLITE_MUTATION") {
+    if let Ok(name) = std::env::var("SIM_MUTATION") {
         ringlite_raft::mutation::switch_on(&name);
     }
     if let Some(seed) = setting("RAFT_SEED") {

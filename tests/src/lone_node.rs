@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::Client;
-use ringlite::local_cluster::free_addresses;
+use ringlite_node::local_cluster::free_addresses;
 use tempfile::NamedTempFile;
 
 use crate::process::Finished;

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::client::DatabaseDigest;
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
+use ringlite_node::local_cluster::free_addresses;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -144,7 +144,12 @@ impl Nodes {
         let child = Command::new(&self.program)
             .arg("serve")
             .arg(&node.data)
-            .args(["--listen", &node.listen, "--address", &node.address])
+            .args([
+                "--listen",
+                &node.listen,
+                "--advertise-address",
+                &node.address,
+            ])
             .arg("--stop-with-parent")
             .args(["--cores", &(number % 2).to_string()])
             .args(&self.arguments)

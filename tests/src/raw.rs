@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use ringlite::wire::{FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response};
+use ringlite_protocol::{FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response};
 use ringlite_raft::FormatLevel;
 
 const SILENCE: Duration = Duration::from_secs(60);

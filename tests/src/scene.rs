@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::client::DatabaseDigest;
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 
 /// For tests of other things than elections, whose nodes share a machine that may be busy: a leader
 /// that gets no processor for half a second goes on leading.

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::local_cluster::LocalCluster;
+use ringlite_node::local_cluster::LocalCluster;
 
 use crate::process::{self, Finished};
 

@@ -21,7 +21,7 @@ use crate::sim::tally::Tally;
 /// The argument that makes the binary a worker.
 pub const WORKER: &str = "--worker";
 /// The variable that names the bug which a worker switches on.
-const MUTATION: &str = "RINGLITE_MUTATION";
+const MUTATION: &str = "SIM_MUTATION";
 /// A seed that takes longer than this hangs.
 const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 

@@ -26,13 +26,13 @@ pub enum FileSystem {
 }
 
 impl FileSystem {
-    /// The one in `RINGLITE_TEST_FILE_SYSTEM`.
+    /// The one in `TEST_FILE_SYSTEM`.
     fn from_environment() -> Self {
-        match std::env::var("RINGLITE_TEST_FILE_SYSTEM").as_deref() {
+        match std::env::var("TEST_FILE_SYSTEM").as_deref() {
             Err(_) => Self::Memory,
             Ok("xfs") => Self::Xfs,
             Ok("btrfs") => Self::BtrfsWithoutInlineFiles,
-            Ok(other) => panic!("RINGLITE_TEST_FILE_SYSTEM is {other}: use xfs or btrfs"),
+            Ok(other) => panic!("TEST_FILE_SYSTEM is {other}: use xfs or btrfs"),
         }
     }
 }
@@ -90,7 +90,7 @@ impl SmallDisk {
     }
 
     /// Mounts it for the data of a node that [`Nodes`](crate::nodes::Nodes) starts in `directory`.
-    /// It is a tmpfs, unless `RINGLITE_TEST_FILE_SYSTEM` is `xfs` or `btrfs`.
+    /// It is a tmpfs, unless `TEST_FILE_SYSTEM` is `xfs` or `btrfs`.
     ///
     /// # Panics
     /// If the process may not mount file systems.

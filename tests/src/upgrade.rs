@@ -215,7 +215,7 @@ impl Upgrade<'_> {
 
     /// The older version is given no place in the cluster.
     fn check_refused_newcomer(&self, data: &Path) {
-        let address = ringlite::local_cluster::free_addresses(1).expect("there are ports");
+        let address = ringlite_node::local_cluster::free_addresses(1).expect("there are ports");
         let seed = &self.nodes.nodes[0].address;
         let finished = self.serve_older(data, &address[0], &["--join", seed]);
         let refusal = finished.refusal();

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use ringlite::local_cluster::LocalCluster;
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::LocalCluster;
 
 use crate::raw::RawConnection;
 use crate::{process, scene};

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use ringlite::{Database, Error, Node};
+use ringlite::{Database, Error, Node, Statements as _};
 use ringlite_tests::history::{Content, Statement, Twin};
 use ringlite_tests::process;
 use ringlite_tests::workload::{Action, Workload};
@@ -137,7 +137,7 @@ impl Scene<'_> {
                 if let [begin, inner @ .., _commit] = statements.as_slice()
                     && begin.sql.starts_with("BEGIN")
                 {
-                    let transaction = database.transaction()?;
+                    let transaction = database.begin()?;
                     for (sql, parameters) in inner.iter().map(run) {
                         transaction.execute(&sql, parameters)?;
                     }

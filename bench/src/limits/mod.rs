@@ -82,7 +82,7 @@ impl Limit {
 
     /// Whether this process may do what it takes.
     pub(crate) fn is_possible(self) -> bool {
-        !self.is_awake() || ringlite::probe::keep_awake().is_some()
+        !self.is_awake() || ringlite_runtime::machine::probe::keep_awake().is_some()
     }
 
     /// Whether it can be measured at a pace of its own.
@@ -132,13 +132,15 @@ impl Limit {
         pace: Pace,
         length: Duration,
     ) -> Result<Outcome, MeasureError> {
-        let _awake = self.is_awake().then(ringlite::probe::keep_awake);
+        let _awake = self
+            .is_awake()
+            .then(ringlite_runtime::machine::probe::keep_awake);
         match self.asleep() {
             Self::RingWrite { bytes } => {
                 ring::writes(directory, bytes, pace, length).map_err(MeasureError::RawWrite)
             }
             Self::GlommioWrite { bytes } => glommio::writes(directory, bytes, length),
-            Self::RoundTrip => ringlite::probe::round_trip(length)
+            Self::RoundTrip => ringlite_runtime::machine::probe::round_trip(length)
                 .map(Outcome::of)
                 .map_err(MeasureError::RoundTrip),
             Self::GlommioRoundTrip => glommio::round_trips(directory, MESSAGE_BYTES, length),
@@ -171,7 +173,7 @@ fn repeat<E>(
 
 /// The first and the last core that a node with its data in `directory` would take.
 fn two_cores(directory: &Path) -> (usize, usize) {
-    let cores = ringlite::cores(directory);
+    let cores = ringlite_runtime::machine::cores::cores(directory);
     let first = cores.first().copied().unwrap_or(0);
     (first, cores.last().copied().unwrap_or(first))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ringlite::Client;
-use ringlite::wire::Role;
+use ringlite_protocol::Role;
 
 use crate::error::MeasureError;
 use crate::network::Network;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use futures_lite::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use ringlite::Value;
-use ringlite::wire::{
+use ringlite_protocol::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response,
     VFS_NAME, WireError, encode_execute, encode_execute_sql, encode_query,
 };

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use ringlite::{Client, Database, Node, ReadLevel, Row, StageTimes, Statements as _, Value};
+use ringlite::{Client, Database, Node, ReadLevel, Row, Statements as _, Value};
+use ringlite_runtime::stages::StageTimes;
 use rustix::process::Signal;
 
 use crate::error::MeasureError;
@@ -51,7 +52,7 @@ impl Embedded {
             builder.start()?
         } else {
             let addresses = free_addresses(nodes, 1)?.concat();
-            let cores = ringlite::cores(directory);
+            let cores = ringlite_runtime::machine::cores::cores(directory);
             let core = |id: usize| cores.get(id - 1).or(cores.last()).copied().unwrap_or(0);
             let program = std::env::current_exe().map_err(MeasureError::Processes)?;
             for id in (1..=nodes).filter(|id| *id != own) {

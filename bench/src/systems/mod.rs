@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringlite::StageTimes;
+use ringlite_runtime::stages::StageTimes;
 use rustix::process::Signal;
 
 use self::dqlite_wire::Connection;

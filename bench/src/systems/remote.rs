@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ringlite::{ClientOptions, StageTimes};
+use ringlite::ClientOptions;
+use ringlite_runtime::stages::StageTimes;
 use rustix::process::Signal;
 use smol::Timer;
 
@@ -232,7 +233,7 @@ pub(crate) fn free_addresses(
     count: usize,
     per_node: usize,
 ) -> Result<Vec<Vec<String>>, MeasureError> {
-    let all = ringlite::local_cluster::free_addresses(count * per_node);
+    let all = ringlite_node::local_cluster::free_addresses(count * per_node);
     let all = all.map_err(MeasureError::Processes)?;
     Ok(all.chunks(per_node).map(<[String]>::to_vec).collect())
 }

@@ -13,7 +13,6 @@ use ringlite_session::ExclusiveSession;
 use ringlite_syntax::statement_text::is_single_read;
 use serde::de::DeserializeOwned;
 
-use crate::parameters::Parameters as _;
 use crate::params::Params;
 use crate::rows::Rows;
 
@@ -99,7 +98,7 @@ impl AsyncClient {
     /// # Errors
     /// Those of [`Database::execute`](crate::Database::execute).
     pub async fn execute(&mut self, sql: &str, parameters: impl Params) -> Result<Executed> {
-        let work = Work::execute(sql, parameters.into_given()?.bind_to(sql)?);
+        let work = Work::execute(sql, parameters.into_given()?.in_order_of(sql)?);
         self.0.run(work).await.map(Reply::into_executed)
     }
 
@@ -109,7 +108,7 @@ impl AsyncClient {
     /// # Errors
     /// Those of [`Database::query`](crate::Database::query).
     pub async fn query(&mut self, sql: &str, parameters: impl Params) -> Result<Rows> {
-        let work = Work::query(sql, parameters.into_given()?.bind_to(sql)?);
+        let work = Work::query(sql, parameters.into_given()?.in_order_of(sql)?);
         self.0.run(work).await.map(Rows::of_reply)
     }
 
@@ -144,7 +143,7 @@ impl AsyncClient {
     /// The parameters do not match the statement. The stream has the errors of
     /// [`AsyncClient::query`], and `Error::NotLeader` if the leader changes after its first batch.
     pub fn query_stream(&mut self, sql: &str, parameters: impl Params) -> Result<RowStream<'_>> {
-        let values = parameters.into_given()?.bind_to(sql)?;
+        let values = parameters.into_given()?.in_order_of(sql)?;
         let work = if is_single_read(sql) {
             Work::Query {
                 source: Source::text(sql, values),

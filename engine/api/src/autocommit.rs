@@ -36,7 +36,7 @@ impl Database {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.query(sql, parameters.into_given()?)?.map_first(read)
+        self.query(sql, parameters)?.map_first(read)
     }
 
     /// Async version of [`Database::query_row`].
@@ -49,9 +49,7 @@ impl Database {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        self.query_async(sql, parameters.into_given()?)
-            .await?
-            .map_first(read)
+        self.query_async(sql, parameters).await?.map_first(read)
     }
 
     /// [`Statements::query_map`] outside a transaction.
@@ -64,7 +62,7 @@ impl Database {
         parameters: impl Params,
         read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        self.query(sql, parameters.into_given()?)?.map_all(read)
+        self.query(sql, parameters)?.map_all(read)
     }
 
     /// Async version of [`Database::query_map`].
@@ -77,9 +75,7 @@ impl Database {
         parameters: impl Params,
         read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        self.query_async(sql, parameters.into_given()?)
-            .await?
-            .map_all(read)
+        self.query_async(sql, parameters).await?.map_all(read)
     }
 
     /// [`Statements::query_as`] outside a transaction.
@@ -109,7 +105,7 @@ impl Database {
 
 impl Statements for Database {
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
-        Self::execute(self, sql, parameters.into_given()?)
+        Self::execute(self, sql, parameters)
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {

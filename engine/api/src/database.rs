@@ -13,7 +13,7 @@ use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{InterruptHandle, Mode, Session};
 
 use crate::on_thread::on_thread;
-use crate::parameters::Parameters;
+use crate::params::Params;
 use crate::rows::Rows;
 
 /// A handle to a database, obtained from [`Node::database`](crate::Node::database).
@@ -130,18 +130,15 @@ impl Database {
     /// opened a transaction, which may span several calls. A call that fails rolls back any
     /// transaction that it opened.
     ///
-    /// It takes the [parameters](crate::Params) that transactions take; for rusqlite's macros, call
-    /// [`Params::into_given`](crate::Params::into_given) first. With `()`, an array or a list of
-    /// values, each statement takes as many of the remaining values as it has parameters. A missing
-    /// value is NULL, and surplus ones are ignored.
+    /// Only a single statement can have [parameters](crate::Params), and each needs one value.
     ///
     /// # Errors
     /// - SQLite's errors.
     /// - `Error::NotLeader` if no leader is found in time. Nothing was committed.
     /// - `Error::OutcomeUnknown` if the leader failed, and no other was elected in time. The
     ///   statement may or may not have been committed.
-    pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = Work::execute(sql, parameters.bind_to(sql)?);
+    pub fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
+        let work = Work::execute(sql, parameters.into_given()?.for_script(sql)?);
         block_on(self.session.run(work, Mode::Blocking)).map(Reply::into_executed)
     }
 
@@ -153,8 +150,8 @@ impl Database {
     ///
     /// # Errors
     /// See [`Database::execute`].
-    pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = Work::execute(sql, parameters.bind_to(sql)?);
+    pub async fn execute_async(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
+        let work = Work::execute(sql, parameters.into_given()?.for_script(sql)?);
         self.session
             .run(work, Mode::Async)
             .await
@@ -166,7 +163,7 @@ impl Database {
     ///
     /// # Errors
     /// See [`Database::execute`]. A larger result returns `Error::Busy`.
-    pub fn query(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
+    pub fn query(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
         self.query_with(ReadLevel::Linearizable, sql, parameters)
     }
 
@@ -175,7 +172,7 @@ impl Database {
     ///
     /// # Errors
     /// See [`Database::query`].
-    pub async fn query_async(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
+    pub async fn query_async(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
         (self.query_with_async(ReadLevel::Linearizable, sql, parameters)).await
     }
 
@@ -191,13 +188,8 @@ impl Database {
     /// - `Error::NotLeader` for a statement that writes, on a follower.
     /// - `Error::Busy` if the requested index is not applied in time.
     /// - `Error::TooStale` if the node exceeds the staleness bound.
-    pub fn query_with(
-        &self,
-        level: ReadLevel,
-        sql: &str,
-        parameters: impl Parameters,
-    ) -> Result<Rows> {
-        let values = parameters.bind_to(sql)?;
+    pub fn query_with(&self, level: ReadLevel, sql: &str, parameters: impl Params) -> Result<Rows> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
         self.session.query(level, sql, values).map(Rows::new)
     }
 
@@ -210,9 +202,9 @@ impl Database {
         &self,
         level: ReadLevel,
         sql: &str,
-        parameters: impl Parameters,
+        parameters: impl Params,
     ) -> Result<Rows> {
-        let values = parameters.bind_to(sql)?;
+        let values = parameters.into_given()?.in_order_of(sql)?;
         (self.session.query_async(level, sql, values).await).map(Rows::new)
     }
 

@@ -7,12 +7,10 @@ mod autocommit;
 mod changes;
 mod closures;
 mod database;
-mod legacy;
 mod migrations;
 mod node;
 mod on_thread;
 mod open_transaction;
-mod parameters;
 mod params;
 mod row_as;
 mod rows;
@@ -23,12 +21,11 @@ mod tx;
 pub use async_client::{AsyncClient, RowStream};
 pub use changes::{ChangeStream, Changes};
 pub use database::Database;
-pub use legacy::Transaction;
 pub use node::{Node, NodeBuilder};
 pub use open_transaction::OpenTransaction;
-pub use parameters::{Parameters, ToValue};
 #[cfg(feature = "fuzzing")]
 pub use params::placeholders::assert_as_sqlite;
+pub use params::to_value::ToValue;
 pub use params::{Given, Params};
 #[doc(hidden)]
 pub use ringlite_replica::rows::Value;

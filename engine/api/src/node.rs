@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
 use ringlite_protocol::DatabaseEntry;
 #[cfg(doc)]
@@ -113,13 +114,10 @@ impl Node {
         block_on(self.shard_statuses_async())
     }
 
-    /// Returns the latency of each commit stage since the node started, shard by shard. A follower
-    /// records only the stages of its own log writes.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`].
+    /// For the benchmark: the latency of each commit stage, shard by shard.
+    #[doc(hidden)]
     pub fn stages(&self) -> Result<Vec<StageTimes>> {
-        block_on(self.stages_async())
+        Ok(block_on(self.handle().query_all(ShardCommand::Stages))?.concat())
     }
 
     /// Waits until the cluster has a leader that serves requests, and returns it.

@@ -1,6 +1,7 @@
 //! Parameters in the style of rusqlite, for [`Statements`](super::Statements).
 
 pub(super) mod placeholders;
+pub(super) mod to_value;
 
 use std::cmp::Ordering;
 
@@ -50,6 +51,14 @@ impl Given {
         }
         let names = placeholders::names(sql)?;
         self.values_for(names.len(), |number| names[number - 1])
+    }
+
+    /// The same for a text that may be a script if it has no parameters.
+    pub(super) fn for_script(self, sql: &str) -> Result<Vec<Value>> {
+        if self == Self::default() && !placeholders::has_any(sql) {
+            return Ok(Vec::new());
+        }
+        self.in_order_of(sql)
     }
 
     /// Returns the values for a statement's `count` parameters, in order. `name` maps a parameter's
@@ -263,6 +272,14 @@ mod tests {
         assert_eq!(values("SELECT ?2, ?1, ?2", [1, 2]), integers(&[1, 2]));
         let named = named_params! { ":a": 1, "@b": 2, "$c": 3 };
         assert_eq!(values("SELECT $c, :a, @b, :a", named), integers(&[3, 1, 2]));
+    }
+
+    #[test]
+    fn only_a_script_without_parameters_needs_no_values() {
+        let bind = |sql| Given::default().for_script(sql).ok();
+        assert_eq!(bind("SELECT '?'; SELECT 2 -- :a"), Some(Vec::new()));
+        assert_eq!(bind("SELECT 1; SELECT :a"), None);
+        assert_eq!(bind("SELECT ?"), None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::params::placeholders::names;
 /// arbitrary SQL and must choose how to run it.
 ///
 /// ```
-/// use ringlite::{StatementKind, StatementText};
+/// use ringlite_api::{StatementKind, StatementText};
 ///
 /// let text = StatementText::new("WITH old AS (SELECT :id) DELETE FROM t WHERE id IN old")?;
 /// assert_eq!(text.kind(), StatementKind::Change);

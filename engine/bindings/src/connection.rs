@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use ringlite::internals::BorrowedTransaction;
 use ringlite::rusqlite::ffi;
-use ringlite::{Position, ReadLevel, Rows, StatementKind, StatementText, Value};
+use ringlite::{Position, ReadLevel, Rows, Value};
+use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::request::{Executed, SessionOptions, Work};
 use ringlite_session::NetworkSession;
 use ringlite_syntax::statement_text::{first_keyword, may_leave_transaction_open};

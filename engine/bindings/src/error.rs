@@ -72,7 +72,7 @@ impl From<ringlite::Error> for Error {
         };
         let code = error.code();
         let kind = match &error {
-            // Released applications know no other kind that warns against retrying a write.
+            // Both warn against retrying a write.
             ringlite::Error::OutcomeUnknown | ringlite::Error::ResultLost => {
                 ErrorKind::OutcomeUnknown
             }

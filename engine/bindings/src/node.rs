@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use ringlite::wire::Role;
 use ringlite::{Client, ClientError, Database};
+use ringlite_protocol::Role;
 use ringlite_protocol::status::NodeStatus;
 use ringlite_replica::BusyReason;
 use ringlite_replica::request::Account;

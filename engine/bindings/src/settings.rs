@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use ringlite::{Function, NodeBuilder};
-use ringlite_node::startup::settings;
 
 use crate::{Error, Result};
 
@@ -32,8 +31,7 @@ impl Settings {
     /// file, which the other settings override regardless of their order.
     ///
     /// # Errors
-    /// Fails without effect if there is no such setting, the value is invalid, or the setting was
-    /// already set under its other name.
+    /// Fails without effect if there is no such setting, or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         if name == "config" {
             let mut builder = ringlite::Node::builder(&self.directory).config_file(value)?;
@@ -42,15 +40,6 @@ impl Settings {
             }
             self.builder = builder;
             return Ok(());
-        }
-        let setting = settings::find(name).map_err(Error::misuse)?;
-        let is_other_name = |other: &&String| {
-            *other != name && settings::find(other).is_ok_and(|other| other.name == setting.name)
-        };
-        if let Some(other) = self.values.iter().map(|it| &it.0).find(is_other_name) {
-            return Err(Error::misuse(format!(
-                "{other} and {name} are the same setting: set only one of them"
-            )));
         }
         self.builder = self.builder.clone().set(name, value)?;
         self.values.push((name.to_owned(), value.to_owned()));
@@ -117,25 +106,6 @@ mod tests {
             ("extension", "b.so:init"),
         ];
         assert_eq!(described(&values), Ok(format!("{expected:?}")));
-    }
-
-    #[test]
-    fn former_names_have_the_effect_of_the_documented_ones() {
-        for (former, documented, value) in [
-            ("address", "advertise-address", "a:1"),
-            ("statement-time", "statement-timeout", "7s"),
-            ("read-time", "read-timeout", "7s"),
-            ("idle-time", "idle-transaction-timeout", "7s"),
-            ("write-wait", "busy-timeout", "7s"),
-            ("tls-ask-clients", "tls-require-client-cert", "true"),
-        ] {
-            let expected = described(&[(documented, value)]).unwrap();
-            assert_ne!(expected, described(&[]).unwrap(), "{documented}");
-            assert_eq!(described(&[(former, value)]).unwrap(), expected);
-            assert!(described(&[(former, value), (former, value)]).is_ok());
-            let both = described(&[(former, value), (documented, value)]).unwrap_err();
-            assert!(both.message.contains("only one"), "{}", both.message);
-        }
     }
 
     #[test]

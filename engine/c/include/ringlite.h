@@ -187,8 +187,7 @@ int ringlite_error_sqlite_code(void);
 int ringlite_settings_new(const char *directory, struct ringlite_settings **settings);
 
 // Sets the equivalent of `ringlite serve --NAME VALUE`, such as "busy-timeout" to "1s". A flag is
-// "true" or "false". Former names of options, such as "write-wait", are also accepted, but not
-// together with the current name. A later value replaces an earlier one, except that "extension",
+// "true" or "false". A later value replaces an earlier one, except that "extension",
 // "http-allow-host" and "http-allow-origin" accumulate. No other thread may use the settings
 // during the call.
 int ringlite_settings_set(struct ringlite_settings *settings, const char *name, const char *value);

@@ -5,7 +5,8 @@ use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ringlite::{ReadLevel, StatementText, Value as Stored};
+use ringlite::{ReadLevel, Value as Stored};
+use ringlite_api::StatementText;
 use ringlite_bindings::{Error, Interrupter, Losses, OfProcess, Result, Waiting};
 
 use crate::boundary::{self, call, items, make, non_null, text};

@@ -33,8 +33,7 @@ pub unsafe extern "C" fn ringlite_settings_new(
 }
 
 /// Sets the equivalent of `ringlite serve --NAME VALUE`, such as "busy-timeout" to "1s". A flag is
-/// "true" or "false". Former names of options, such as "write-wait", are also accepted, but not
-/// together with the current name. A later value replaces an earlier one, except that "extension",
+/// "true" or "false". A later value replaces an earlier one, except that "extension",
 /// "http-allow-host" and "http-allow-origin" accumulate. No other thread may use the settings
 /// during the call.
 #[unsafe(no_mangle)]

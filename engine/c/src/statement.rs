@@ -4,7 +4,8 @@ use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
-use ringlite::{StatementKind, StatementText, Value as Stored};
+use ringlite::Value as Stored;
+use ringlite_api::{StatementKind, StatementText};
 use ringlite_bindings::{Error, Result};
 
 use crate::boundary::{call, free, make, non_null, text};

@@ -95,7 +95,6 @@ enum ClusterCommand {
     /// Cancel and roll back a database's current write transaction, or cancel one statement
     ///
     /// `ringlite cluster status` lists running statements and long-running transactions.
-    #[command(alias = "stop")]
     Cancel {
         #[command(flatten)]
         nodes: Nodes,

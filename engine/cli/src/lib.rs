@@ -46,7 +46,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
-use ringlite_node::startup::settings::reject_key;
+use ringlite_node::startup::settings::{reject_key, reject_unknown_variables};
 use ringlite_runtime::printable::escape_except;
 
 const FIRST_STEPS: &str = "Getting started:
@@ -146,6 +146,7 @@ fn run(arguments: Arguments) -> Result<(), FatalError> {
         return serve::run(args);
     }
     logging::init(&NodeSettings::new(Path::new("")));
+    reject_unknown_variables(std::env::vars_os())?;
     if let Command::Certificates(args) = &arguments.command {
         // It creates the files that the TLS options name.
         return certificates::run(args);

@@ -62,49 +62,13 @@ fn is_free_of_secrets(event: &Metadata<'_>) -> bool {
 /// Ringlite's own events are logged at `level`.
 fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Display + use<>> {
     let directives = directives.split(',').map(str::trim);
-    let directives = directives.filter(|it| !it.is_empty());
-    let mut directives: Vec<_> = directives.flat_map(with_current_targets).collect();
-    if directives.is_empty() {
-        directives.push(format!("ringlite={level}"));
-    }
-    let filter = directives.join(",").parse::<Targets>();
+    let directives: Vec<_> = directives.filter(|it| !it.is_empty()).collect();
+    let filter = match directives[..] {
+        [] => format!("ringlite={level}").parse::<Targets>(),
+        _ => directives.join(",").parse(),
+    };
     // All lines come from one node, so the span that names it is omitted.
     filter.map(|filter| filter.with_target("ringlite::node", LevelFilter::OFF))
-}
-
-/// The modules of `ringlite_node` that have moved to other crates, with their targets there.
-const MOVED_MODULES: [(&str, &str); 10] = [
-    ("changes", "ringlite_changes"),
-    ("client", "ringlite_client"),
-    ("executor", "ringlite_runtime::executor"),
-    ("machine", "ringlite_runtime::machine"),
-    ("peers", "ringlite_peers"),
-    ("sql", "ringlite_sql"),
-    ("storage", "ringlite_log"),
-    ("tls", "ringlite_runtime::tls"),
-    ("users", "ringlite_users"),
-    ("wire", "ringlite_protocol"),
-];
-
-/// Translates the targets of earlier releases, whose modules belonged to the crate `ringlite`, and
-/// later to `ringlite_node`.
-fn with_current_targets(directive: &str) -> Vec<String> {
-    let directive = match directive.strip_prefix("ringlite::") {
-        Some(path) if ["api", "cli", "http"].iter().any(|it| path.starts_with(it)) => {
-            format!("ringlite_{path}")
-        }
-        Some(path) => format!("ringlite_node::{path}"),
-        None => directive.to_owned(),
-    };
-    let moved = MOVED_MODULES.iter().filter_map(|(module, target)| {
-        let rest = directive.strip_prefix("ringlite_node")?;
-        let rest = match rest.strip_prefix("::") {
-            Some(path) => path.strip_prefix(module)?,
-            None => rest,
-        };
-        Some(format!("{target}{rest}"))
-    });
-    moved.chain([directive.clone()]).collect()
 }
 
 /// Reports the error that ends the process.
@@ -169,7 +133,7 @@ mod tests {
             ("ringlite", true, true),
             ("ringlite=info", false, true),
             ("warn, ringlite=debug,", true, true),
-            ("ringlite::shard,ringlite::http,ringlite::cli", true, true),
+            ("ringlite_node,ringlite_http,ringlite_cli", true, true),
         ] {
             let filter = parse_filter(directives, "info").ok().unwrap();
             for target in ["ringlite_node::shard", "ringlite_http", "ringlite_cli"] {
@@ -180,21 +144,5 @@ mod tests {
             assert!(!filter.would_enable("ringlite::node", &Level::ERROR));
         }
         assert!(parse_filter("ringlite=loud", "info").is_err());
-    }
-
-    #[test]
-    fn a_released_target_selects_its_module_in_another_crate() {
-        for (directives, log, sql) in [
-            ("ringlite::storage=debug", true, false),
-            ("ringlite_node::storage::writer", true, false),
-            ("ringlite_node=debug", true, true),
-            ("ringlite_node=debug,ringlite_node::sql=info", true, false),
-            ("ringlite_node::shard", false, false),
-        ] {
-            let filter = parse_filter(directives, "info").ok().unwrap();
-            let enabled = ["ringlite_log::writer", "ringlite_sql::session"]
-                .map(|target| filter.would_enable(target, &Level::DEBUG));
-            assert_eq!(enabled, [log, sql], "{directives}");
-        }
     }
 }

@@ -105,7 +105,6 @@ fn option(setting: &'static Setting, is_global: bool) -> Arg {
     }
     let option = option
         .long(setting.name)
-        .aliases(setting.former_names)
         .global(is_global)
         .help_heading(setting.section);
     match setting.name {

@@ -23,7 +23,6 @@ pub(crate) enum Format {
     #[value(alias = "tabs")]
     Tsv,
     /// JSON Lines: one object per row
-    #[value(alias = "jsonl")]
     Ndjson,
     /// A Markdown table
     Markdown,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ringlite_api::NodeBuilder;
 use ringlite_log::set_aside;
-use ringlite_node::startup::settings::{CONFIG_VARIABLE, DATA_DEFAULT};
+use ringlite_node::startup::settings::{CONFIG_VARIABLE, DATA_DEFAULT, reject_unknown_variables};
 use ringlite_node::startup::{NodeError, NodeSettings};
 use rustix::process::{self, Resource, Rlimit, Signal, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
     let mut settings = NodeSettings::new(Path::new(""));
     let loaded = args.load(&mut settings, |name| std::env::var_os(name));
     logging::init(&settings);
-    loaded?;
+    reject_unknown_variables(std::env::vars_os()).and(loaded)?;
     settings.listen = settings.listen_address();
     if settings.data.as_os_str().is_empty() {
         settings.data = DATA_DEFAULT.into();

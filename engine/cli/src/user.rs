@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use ringlite_api::{Database, Node};
+use ringlite_api::{Database, Node, Statements as _};
 use ringlite_client::{Client, ClientError};
 use ringlite_replica::{Error, request::SessionOptions, rows::Value};
 use ringlite_runtime::typed_input::read_text;
@@ -124,7 +124,6 @@ enum UserCommand {
     /// Stop the node, and run this as the system user that runs the node. After the node has
     /// restarted and the cluster has a leader, USER has all permissions and the new password. The
     /// user is created if necessary.
-    #[command(alias = "regain")]
     ResetAdmin {
         /// The node's data directory
         #[arg(value_name = "DIR")]
@@ -633,17 +632,12 @@ fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_rep
     let add = "INSERT INTO users (name, password) VALUES (?, ?)
                ON CONFLICT (name) DO UPDATE SET password = excluded.password;";
     let grant = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, '', ?);";
-    let rights: Vec<_> = Permissions::ALL.words().collect();
-    let script = transaction(&format!(
-        "{CREATE_TABLES} {add} {}",
-        grant.repeat(rights.len())
-    ));
-    let mut parameters = vec![Value::Text(name.into()), Value::Text(password.into())];
-    for right in rights {
-        parameters.push(Value::Text(name.into()));
-        parameters.push(Value::Text(right.into()));
-    }
-    users.execute(&script, parameters).map(drop)
+    users.write(|tx| {
+        tx.execute_batch(CREATE_TABLES)?;
+        tx.execute(add, (name, password))?;
+        let mut rights = Permissions::ALL.words();
+        rights.try_for_each(|right| tx.execute(grant, (name, right)).map(drop))
+    })
 }
 
 #[cfg(test)]

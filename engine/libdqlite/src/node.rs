@@ -8,6 +8,7 @@ use std::time::Duration;
 use ringlite_dqlite_files::Contents;
 use ringlite_log::member_list;
 use ringlite_node::startup::NodeSettings;
+use ringlite_node::startup::settings::reject_unknown_variables;
 use ringlite_raft::EntryId;
 use ringlite_runtime::transport::Dialer;
 
@@ -165,6 +166,7 @@ impl Node {
 
     fn effective_settings(&mut self) -> Result<NodeSettings> {
         let mut settings = self.settings()?.clone();
+        reject_unknown_variables(std::env::vars_os())?;
         settings::load_variables(&mut settings, |name| std::env::var_os(name))?;
         settings::configure_process(&settings);
         Ok(settings)

@@ -93,7 +93,7 @@ pub(crate) fn load_variables(
             .any(|it| name == *it || it.ends_with('-') && name.starts_with(it))
     };
     let (configurable, others): (Vec<_>, Vec<_>) = SETTINGS.iter().partition(is_configurable);
-    let others = others.into_iter().flat_map(Setting::variables);
+    let others = others.into_iter().map(Setting::variable);
     let mut others = others.chain([CONFIG_VARIABLE.to_owned()]);
     if let Some(name) = others.find(|name| lookup(name).is_some()) {
         return Err(Error::new(format!(

@@ -550,11 +550,14 @@ impl ForcedRecovery {
                 incarnation: self.identity.incarnation,
                 failure_domain: 0,
                 databases_max: 0,
+                position: 0,
+                leader_priority: 0,
                 weight: 0,
                 assigned: None,
             }
         });
         described.set_read_replica(false);
+        (described.position, described.leader_priority) = (0, 0);
         let member = Member {
             id,
             role: MemberRole::Voter,

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ringlite_raft::{Configuration, MemberRole, NodeId};
-use ringlite_replica::member::Extension;
 use ringlite_replica::member::{AddressSyntax, Member};
 use serde::{Deserialize, Serialize};
 
@@ -113,11 +112,10 @@ fn raft_members(
             failure_domain: 0,
             weight: 0,
             databases_max: 0,
-        };
-        let context = member.context_with(Extension {
             position,
-            ..Extension::default()
-        });
+            leader_priority: 0,
+        };
+        let context = member.context();
         ringlite_raft::Member { id, role, context }
     };
     (0..).zip(members).map(convert).collect()

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use ringlite_runtime::lock;
 use rustix::net;
 
-use crate::startup::settings::{CONFIG_VARIABLE, SETTINGS};
+use crate::startup::settings::{CONFIG_VARIABLE, SETTINGS, Setting};
 
 /// The command line for the nodes of a [`LocalCluster`].
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ struct Process {
 /// Nodes 1 to n, each a process with its own data directory. Dropping the cluster kills them.
 ///
 /// ```no_run
-/// use ringlite::local_cluster::{Launch, LocalCluster};
+/// use ringlite_node::local_cluster::{Launch, LocalCluster};
 ///
 /// let mut cluster = LocalCluster::start("data".as_ref(), 3, Launch::program("ringlite"))?;
 /// let client = ringlite::Client::connect(&cluster.addresses(), Default::default())?;
@@ -128,7 +128,7 @@ impl LocalCluster {
         let mut command = Command::new(program);
         // The caller's variables are meant for another node, or for its clients.
         command.env_remove(CONFIG_VARIABLE);
-        for variable in SETTINGS.iter().flat_map(|setting| setting.variables()) {
+        for variable in SETTINGS.iter().map(Setting::variable) {
             command.env_remove(variable);
         }
         let child = command

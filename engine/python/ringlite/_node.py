@@ -19,10 +19,9 @@ Role = Literal["voter", "standby", "spare"]
 class Node(_process.NodeOwner):
     """Starts a node with a data directory, which is created if missing.
 
-    Settings are the options of `ringlite serve`, with _ in place of -. Former names, such as
-    write_wait for busy_timeout, are also accepted. config loads a TOML file. By default the node
-    is standalone and does not listen on any port. It stops at the end of a with block, when no
-    variable or connection refers to it, or when the interpreter exits.
+    Settings are the options of `ringlite serve`, with _ in place of -. config loads a TOML file.
+    By default the node is standalone and does not listen on any port. It stops at the end of a with
+    block, when no variable or connection refers to it, or when the interpreter exits.
 
     functions lists Function, Aggregate and Collation objects. Every node of a cluster needs them.
 

@@ -104,5 +104,5 @@ impl Node {
 /// Returns unused addresses on the loopback interface.
 #[pyfunction]
 pub(crate) fn free_addresses(count: usize) -> PyResult<Vec<String>> {
-    Ok(ringlite::local_cluster::free_addresses(count)?)
+    Ok(ringlite_node::local_cluster::free_addresses(count)?)
 }

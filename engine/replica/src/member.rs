@@ -2,8 +2,8 @@
 //!
 //! Raft knows a member's id and role. Everything else is in the member's *context*, whose layout is
 //! `version u16, assigned role u16, address length u16, databases u16, incarnation u64, failure
-//! domain u64, weight u64, address`. All integers are little-endian. Later versions append
-//! the fields of an [`Extension`].
+//! domain u64, weight u64, address`. All integers are little-endian. Version 2 appends
+//! `position u64`, and version 3 also `leader priority u64`.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -118,52 +118,10 @@ pub struct Member {
     /// The number of databases, across all shards, for which its process has file descriptors. It
     /// saturates at `u16::MAX`, and is 0 until the node has reported it.
     pub databases_max: u16,
-}
-
-/// The fields of a context that [`Member`] lacks, because that struct is a released API. Version 2
-/// has the first, and version 3 has both.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extension {
-    /// The member's place in the order of addition. It is always 0 unless the cluster is managed.
+    /// Its place in the order of addition. It is always 0 unless the cluster is managed.
     pub position: u64,
-    /// Leadership moves to the voter with the highest one.
+    /// Leadership moves to the voter with the highest one. It is 0 in all shards but the first.
     pub leader_priority: u64,
-}
-
-impl Extension {
-    /// That of a member of a Raft configuration.
-    pub fn of(member: &ringlite_raft::Member) -> Self {
-        let version = member
-            .context
-            .first_chunk()
-            .copied()
-            .map(u16::from_le_bytes);
-        let bytes = version.and_then(Self::bytes_in).unwrap_or(0);
-        let mut fields = &member.context[member.context.len().saturating_sub(bytes)..];
-        Self {
-            position: fields.try_get_u64_le().unwrap_or(0),
-            leader_priority: fields.try_get_u64_le().unwrap_or(0),
-        }
-    }
-
-    /// Its length in a context of this version; `None` if the version is unknown.
-    fn bytes_in(version: u16) -> Option<usize> {
-        match version {
-            VERSION => Some(0),
-            VERSION_WITH_POSITION => Some(size_of::<u64>()),
-            VERSION_WITH_PRIORITY => Some(2 * size_of::<u64>()),
-            _ => None,
-        }
-    }
-
-    /// The lowest version that holds it.
-    fn version(self) -> u16 {
-        match (self.position, self.leader_priority) {
-            (0, 0) => VERSION,
-            (_, 0) => VERSION_WITH_POSITION,
-            _ => VERSION_WITH_PRIORITY,
-        }
-    }
 }
 
 impl Member {
@@ -192,18 +150,18 @@ impl Member {
 
     /// The encoded form that Raft stores without interpreting it.
     pub fn context(&self) -> Bytes {
-        self.context_with(Extension::default())
-    }
-
-    /// The same, for a member with an extension.
-    #[doc(hidden)]
-    pub fn context_with(&self, extension: Extension) -> Bytes {
         assert!(
             self.address.len() <= ADDRESS_BYTES_MAX,
             "addresses are validated on input"
         );
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.address.len());
-        out.put_u16_le(extension.version());
+        // The lowest version that holds it.
+        let version = match (self.position, self.leader_priority) {
+            (0, 0) => VERSION,
+            (_, 0) => VERSION_WITH_POSITION,
+            _ => VERSION_WITH_PRIORITY,
+        };
+        out.put_u16_le(version);
         out.put_u16_le(self.assigned.map_or(0, |role| role as u16));
         out.put_u16_le(self.address.len() as u16);
         out.put_u16_le(self.databases_max);
@@ -211,11 +169,11 @@ impl Member {
         out.put_u64_le(self.failure_domain);
         out.put_u64_le(self.weight);
         out.put_slice(self.address.as_bytes());
-        if extension.version() >= VERSION_WITH_POSITION {
-            out.put_u64_le(extension.position);
+        if version >= VERSION_WITH_POSITION {
+            out.put_u64_le(self.position);
         }
-        if extension.version() >= VERSION_WITH_PRIORITY {
-            out.put_u64_le(extension.leader_priority);
+        if version >= VERSION_WITH_PRIORITY {
+            out.put_u64_le(self.leader_priority);
         }
         out.freeze()
     }
@@ -226,7 +184,12 @@ impl Member {
         if context.len() < HEADER_BYTES {
             return None;
         }
-        let extension_bytes = Extension::bytes_in(context.get_u16_le())?;
+        let appended_bytes = match context.get_u16_le() {
+            VERSION => 0,
+            VERSION_WITH_POSITION => size_of::<u64>(),
+            VERSION_WITH_PRIORITY => 2 * size_of::<u64>(),
+            _ => return None,
+        };
         let assigned = match context.get_u16_le() {
             0 => None,
             1 => Some(MemberRole::Voter),
@@ -241,18 +204,20 @@ impl Member {
             context.get_u64_le(),
             context.get_u64_le(),
         );
-        if context.len() != address_bytes + extension_bytes {
+        if context.len() != address_bytes + appended_bytes {
             return None;
         }
         Some(Self {
             id: member.id,
             role: member.role,
             assigned,
-            address: String::from_utf8(context[..address_bytes].to_vec()).ok()?,
+            address: String::from_utf8(context.split_to(address_bytes).to_vec()).ok()?,
             incarnation,
             failure_domain,
             weight,
             databases_max,
+            position: context.try_get_u64_le().unwrap_or(0),
+            leader_priority: context.try_get_u64_le().unwrap_or(0),
         })
     }
 }
@@ -296,16 +261,12 @@ mod tests {
         use MemberRole::{Spare, Standby, Voter};
         for assigned in [None, Some(Voter), Some(Standby), Some(Spare)] {
             for (position, leader_priority) in [(0, 0), (5, 0), (0, 9), (5, 9)] {
-                let extension = Extension {
-                    position,
-                    leader_priority,
-                };
-                check_round_trip(assigned, extension);
+                check_round_trip(assigned, position, leader_priority);
             }
         }
     }
 
-    fn check_round_trip(assigned: Option<MemberRole>, extension: Extension) {
+    fn check_round_trip(assigned: Option<MemberRole>, position: u64, leader_priority: u64) {
         let member = Member {
             id: NodeId(7),
             role: MemberRole::Standby,
@@ -315,6 +276,8 @@ mod tests {
             failure_domain: 3,
             weight: 12,
             databases_max: 500,
+            position,
+            leader_priority,
         };
         let stored = |context: Bytes| ringlite_raft::Member {
             id: member.id,
@@ -322,8 +285,7 @@ mod tests {
             context,
         };
         let of = |context| Member::of(&stored(context));
-        let (context, mark) = (member.context_with(extension), mark_of(member.incarnation));
-        assert_eq!(Extension::of(&stored(context.clone())), extension);
+        let (context, mark) = (member.context(), mark_of(member.incarnation));
         assert!(context[mark.offset..].starts_with(&mark.bytes));
         assert_eq!(of(context.clone()), Some(member.clone()));
         for bytes in 0..context.len() {

@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once, zip};
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Database, Error, Function, Node, ReadLevel, Statements, Tx};
+use ringlite_node::local_cluster::free_addresses;
 
 fn node() -> (tempfile::TempDir, Node) {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -319,7 +319,6 @@ fn no_call_of_a_node_has_to_block_its_thread() {
         transaction.commit_async().await.unwrap();
         let copy = database.backup_async(data.path().join("copy")).await;
         assert_eq!(copy.unwrap().bytes(), 3 * 512);
-        assert!(!leads.stages_async().await.unwrap().is_empty());
         follows.drop_database_async("a").await.unwrap();
         assert!(leads.databases_async().await.unwrap().is_empty());
         follows.stop_async().await.unwrap();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::{Database, Error, Node, ReadLevel, params};
+use ringlite::{Database, Error, Node, ReadLevel, Statements as _, params};
 use tempfile::TempDir;
 
 fn directory() -> TempDir {
@@ -42,7 +42,7 @@ fn a_dropped_database_ends_its_sessions_and_leaves_no_file() {
     kept.execute("CREATE TABLE t (x)", ()).unwrap();
     let app = node.database("app").unwrap();
     app.execute("CREATE TABLE t (x)", ()).unwrap();
-    let open = app.transaction().unwrap();
+    let open = app.begin().unwrap();
     open.execute("INSERT INTO t VALUES (1)", ()).unwrap();
     assert_eq!(files(data.path()), ["app", "app.sum", "kept", "kept.sum"]);
 
@@ -80,7 +80,7 @@ fn a_transaction_over_several_databases_is_of_all_of_them_or_of_none() {
     }
     let counts = || [&app, &audit].map(|at| integer(at, "SELECT count(*) FROM t"));
     let both = |x: i64| {
-        let transaction = app.transaction_over(&["audit-1.db"])?;
+        let transaction = app.with_attached(&["audit-1.db"]).begin()?;
         transaction.execute("INSERT INTO t VALUES (?)", params![x])?;
         transaction.execute("INSERT INTO \"audit-1.db\".t VALUES (?)", params![x])?;
         Ok::<_, Error>(transaction)
@@ -95,7 +95,7 @@ fn a_transaction_over_several_databases_is_of_all_of_them_or_of_none() {
         ("app", "already open in this session"),
         ("a\" AS b; --", "give the name of a database"),
     ] {
-        let error = app.transaction_over(&[name]).err().unwrap();
+        let error = app.with_attached(&[name]).begin().err().unwrap();
         assert!(error.to_string().contains(words), "{error}");
     }
     // It ends with either of them.
@@ -118,7 +118,7 @@ fn a_waiting_writer_is_told_that_its_database_was_dropped() {
     let node = start(data.path());
     let app = node.database("app").unwrap();
     app.execute("CREATE TABLE t (x)", ()).unwrap();
-    let holder = app.transaction().unwrap();
+    let holder = app.begin().unwrap();
     std::thread::scope(|scope| {
         let other = app.clone();
         let waiting = scope.spawn(move || other.execute("INSERT INTO t VALUES (1)", ()));
@@ -244,7 +244,7 @@ fn a_backup_under_load_is_of_one_moment_and_opens_with_plain_sqlite() {
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
-                let transfer = writer.transaction().unwrap();
+                let transfer = writer.begin().unwrap();
                 let (from, to) = (number * 7919 % 3000 + 1, number * 104_729 % 3000 + 1);
                 let change = "UPDATE account SET cents = cents + ? WHERE id = ?";
                 transfer.execute(change, params![-1, from]).unwrap();
@@ -317,7 +317,7 @@ fn a_transaction_that_is_too_large_names_the_option_and_leaves_nothing() {
     for _ in 0..4 {
         app.execute(fill, params![500]).unwrap();
     }
-    let open = app.transaction().unwrap();
+    let open = app.begin().unwrap();
     open.execute("DELETE FROM t WHERE rowid = 1", ()).unwrap();
     // Up to the commit it may still be in SQLite's cache.
     let filled = open.execute(fill, params![2000]);

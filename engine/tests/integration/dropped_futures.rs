@@ -174,7 +174,7 @@ fn a_begin_that_is_dropped_while_it_waits_for_the_lock_captures_no_later_write()
     for (expected, database) in (1..).zip(fixture.handles()) {
         // This opens its session.
         count(&database);
-        let holder = other.transaction().unwrap();
+        let holder = other.begin().unwrap();
         holder.execute("UPDATE t SET x = x", ()).unwrap();
         assert!(block_on(poll_once(database.execute_async("BEGIN IMMEDIATE", ()))).is_none());
         // Time for the leader to learn that the caller has left, before the BEGIN can run.

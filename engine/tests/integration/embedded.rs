@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once};
-use ringlite::{Client, ClientOptions, Error, InterruptHandle, Node, ReadLevel, Value, params};
+use ringlite::{
+    Client, ClientOptions, Error, InterruptHandle, Node, ReadLevel, Statements as _, Value, params,
+};
 
 #[test]
 fn what_is_written_is_read_also_after_a_restart() {
@@ -59,8 +61,8 @@ fn times_may_be_without_an_end() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = Node::builder(data.path())
         .listen("127.0.0.1:0")
-        .statement_time(FOR_EVER)
-        .read_time(FOR_EVER)
+        .statement_timeout(FOR_EVER)
+        .read_timeout(FOR_EVER)
         .start()
         .unwrap();
     node.wait_for_leader(FOR_EVER).unwrap();
@@ -102,14 +104,14 @@ fn a_transaction_is_seen_whole_or_not_at_all() {
     let node = Node::builder(data.path()).start().unwrap();
     let database = node.database("app").unwrap();
     database.execute("CREATE TABLE t (x)", ()).unwrap();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     transaction.execute("INSERT INTO t VALUES (1)", ()).unwrap();
-    let own = transaction.query("SELECT count(*) FROM t", ()).unwrap();
-    assert_eq!(own.first().unwrap().get::<i64>(0).unwrap(), 1);
+    let own = transaction.query_as("SELECT count(*) FROM t", ());
+    assert_eq!(own, Ok(vec![1_i64]));
     let others = database.query("SELECT count(*) FROM t", ()).unwrap();
     assert_eq!(others.first().unwrap().get::<i64>(0).unwrap(), 0);
     transaction.commit().unwrap();
-    let dropped = database.transaction().unwrap();
+    let dropped = database.begin().unwrap();
     dropped.execute("INSERT INTO t VALUES (2)", ()).unwrap();
     drop(dropped);
     let rows = database.query("SELECT x FROM t", ()).unwrap();
@@ -130,7 +132,7 @@ fn writers_on_many_threads_all_succeed() {
             scope.spawn(move || {
                 for n in 0..50 {
                     if n % 5 == 0 {
-                        let transaction = database.transaction().unwrap();
+                        let transaction = database.begin().unwrap();
                         transaction
                             .execute("INSERT INTO t VALUES (?, ?)", params![writer, n])
                             .unwrap();
@@ -191,7 +193,7 @@ const ENDLESS: [&str; 2] = [
 fn a_statement_without_an_end_is_stopped_and_the_node_serves_on() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = Node::builder(data.path())
-        .statement_time(Duration::from_millis(200))
+        .statement_timeout(Duration::from_millis(200))
         .start()
         .unwrap();
     let database = node.database("app").unwrap();
@@ -227,9 +229,9 @@ fn a_statement_is_interrupted_from_another_thread() {
         interrupted_soon(database.interrupt_handle(), &mut || {
             database.query(sql, ()).unwrap_err()
         });
-        let transaction = database.transaction().unwrap();
+        let transaction = database.begin().unwrap();
         interrupted_soon(transaction.interrupt_handle(), &mut || {
-            transaction.query(sql, ()).unwrap_err()
+            transaction.query_each(sql, (), |_| Ok(())).unwrap_err()
         });
         drop(transaction);
         database.execute("INSERT INTO t VALUES (1)", ()).unwrap();
@@ -248,7 +250,7 @@ fn what_follows_the_end_of_a_transaction_is_not_committed_by_itself() {
     database
         .execute("CREATE TABLE t (x UNIQUE ON CONFLICT ROLLBACK)", ())
         .unwrap();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     transaction.execute("INSERT INTO t VALUES (1)", ()).unwrap();
     // This one changes nothing about the transaction.
     transaction.execute("no SQL", ()).unwrap_err();
@@ -274,7 +276,7 @@ fn a_begin_that_nobody_awaits_any_more_leaves_no_transaction_behind() {
     let node = Node::builder(data.path()).start().unwrap();
     let (shared, other) = (node.database("app").unwrap(), node.database("app").unwrap());
     shared.execute("CREATE TABLE t (x)", ()).unwrap();
-    let transaction = other.transaction().unwrap();
+    let transaction = other.begin().unwrap();
     transaction.execute("INSERT INTO t VALUES (1)", ()).unwrap();
     let mut begin = Box::pin(shared.execute_async("BEGIN IMMEDIATE", ()));
     assert!(block_on(poll_once(&mut begin)).is_none());
@@ -324,18 +326,15 @@ fn queries_at_once_in_one_transaction_have_their_own_rows() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = Node::builder(data.path()).start().unwrap();
     let database = node.database("app").unwrap();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     let sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000)
                SELECT ?, zeroblob(1000) FROM n";
     std::thread::scope(|scope| {
         for number in [1_i64, 2] {
             let transaction = &transaction;
             scope.spawn(move || {
-                let rows = transaction.query(sql, params![number]).unwrap();
-                assert_eq!(rows.len(), 3_000);
-                for row in rows.iter() {
-                    assert_eq!(row.get::<i64>(0).unwrap(), number);
-                }
+                let rows = transaction.query_map(sql, params![number], |row| row.get(0));
+                assert_eq!(rows, Ok(vec![number; 3_000]));
             });
         }
     });

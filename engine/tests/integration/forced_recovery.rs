@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, Node, StorageError};
 use ringlite_log::forced_recovery::ForcedRecovery;
 use ringlite_log::{DataDirectory, Owner, SEGMENT_BYTES};
+use ringlite_node::local_cluster::free_addresses;
 use ringlite_raft::{Configuration, FormatLevel};
 use tempfile::TempDir;
 

@@ -57,7 +57,7 @@ fn every_call_of_a_follower_is_one_of_the_leader() {
         assert_eq!(rows.into_values(), [[Value::Integer(9)]]);
         let read = database.query_with_async(ReadLevel::Leader, "SELECT ?", params![7]);
         assert_eq!(read.await.unwrap().into_values(), [[Value::Integer(7)]]);
-        let transaction = database.transaction_async().await.unwrap();
+        let transaction = database.begin_async().await.unwrap();
         let inserted = transaction.execute_async("INSERT INTO t VALUES (10, 1)", ());
         inserted.await.unwrap();
         transaction.commit_async().await.unwrap();
@@ -66,20 +66,20 @@ fn every_call_of_a_follower_is_one_of_the_leader() {
 
     // A transaction is seen by nobody until it commits, in all of its databases.
     followers[1].database("other").unwrap();
-    let transaction = database.transaction_over(&["other"]).unwrap();
+    let transaction = database.with_attached(&["other"]).begin().unwrap();
     transaction.execute("CREATE TABLE other.u (a)", ()).unwrap();
     transaction
         .execute("INSERT INTO t VALUES (11, 1)", ())
         .unwrap();
-    let own = transaction.query("SELECT max(a) FROM t", ()).unwrap();
-    assert_eq!(own.first().unwrap().get::<i64>(0).unwrap(), 11);
+    let own = transaction.query_as("SELECT max(a) FROM t", ());
+    assert_eq!(own, Ok(vec![11_i64]));
     assert_eq!(integer(&database, "SELECT max(a) FROM t"), 10);
     transaction.commit().unwrap();
     assert_eq!(integer(&on_leader, "SELECT max(a) FROM t"), 11);
     let other = followers[1].database("other").unwrap();
     assert_eq!(integer(&other, "SELECT count(*) FROM u"), 0);
     drop({
-        let transaction = database.transaction().unwrap();
+        let transaction = database.begin().unwrap();
         transaction.execute("DELETE FROM t", ()).unwrap();
         transaction
     });
@@ -133,15 +133,18 @@ fn errors_are_those_of_the_leader() {
     assert_eq!(error, here.query(large, ()).unwrap_err());
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     // In a transaction it may be as large.
-    let transaction = database.transaction().unwrap();
-    assert_eq!(transaction.query(large, ()).unwrap().len(), 70);
+    let transaction = database.begin().unwrap();
+    assert_eq!(
+        transaction.query_map(large, (), |_| Ok(())).unwrap().len(),
+        70
+    );
     // One that its leader has rolled back takes nothing more; another failure changes nothing.
     transaction.execute("%", ()).unwrap_err();
     transaction.execute("INSERT INTO k VALUES (2)", ()).unwrap();
     let ends = "INSERT OR ROLLBACK INTO k VALUES (1)";
     transaction.execute(ends, ()).unwrap_err();
-    for sql in ["INSERT INTO k VALUES (3)", "COMMIT"] {
-        let error = transaction.execute(sql, ()).unwrap_err();
+    let inserted = transaction.execute("INSERT INTO k VALUES (3)", ());
+    for error in [inserted.unwrap_err(), transaction.commit().unwrap_err()] {
         assert!(error.to_string().contains("was rolled back"), "{error}");
     }
     // The SQL would be truncated on its way to the leader.
@@ -164,7 +167,7 @@ fn what_follows_the_end_of_a_transaction_is_refused_wherever_it_runs() {
     let on_follower = cluster.followers()[0].database("app").unwrap();
     for database in [&on_leader, &on_follower] {
         let begin = || {
-            let transaction = database.transaction().unwrap();
+            let transaction = database.begin().unwrap();
             transaction.execute("INSERT INTO u VALUES (1)", ()).unwrap();
             transaction
         };
@@ -188,13 +191,6 @@ fn what_follows_the_end_of_a_transaction_is_refused_wherever_it_runs() {
         assert!(next.is_err_and(|error| is_rolled_back(&error)));
         let error = transaction.commit().unwrap_err();
         assert!(is_rolled_back(&error), "{error:?}");
-        assert_eq!(integer(database, "SELECT count(*) FROM u"), 0);
-
-        let transaction = begin();
-        transaction.execute("DELETE FROM u; COMMIT", ()).unwrap();
-        let error = transaction.execute("INSERT INTO u VALUES (4)", ());
-        let error = error.unwrap_err().to_string();
-        assert!(error.contains("has ended with its COMMIT"), "{error}");
         assert_eq!(integer(database, "SELECT count(*) FROM u"), 0);
     }
 }
@@ -295,7 +291,7 @@ fn what_runs_at_the_leader_can_be_interrupted() {
 fn a_transaction_that_is_dropped_ends_with_what_runs_in_it() {
     let cluster = start();
     let database = cluster.followers()[0].database("app").unwrap();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     let _interrupt = transaction.interrupt_handle();
     let endless = format!("INSERT INTO t {ENDLESS}");
     let runs = transaction.execute_async(&endless, ());
@@ -334,7 +330,7 @@ fn when_the_leader_is_stopped_nothing_is_refused_and_nothing_is_done_twice() {
                         let n = acknowledged + unknown;
                         let sql = "INSERT INTO w VALUES (?, ?)";
                         let written = match n % 5 {
-                            4 => database.transaction().and_then(|transaction| {
+                            4 => database.begin().and_then(|transaction| {
                                 transaction.execute(sql, params![writer, n])?;
                                 transaction.commit()
                             }),
@@ -392,7 +388,7 @@ fn what_belonged_to_a_transaction_is_not_run_outside_of_it() {
         assert_eq!(integer(database, "SELECT count(*) FROM t"), 0);
     }
     // BEGIN is what SQLite says it is, so that it waits for nobody.
-    transactions.push(handles[0].transaction().unwrap());
+    transactions.push(handles[0].begin().unwrap());
     leader.stop().unwrap();
     for database in &handles {
         let error = database
@@ -404,8 +400,8 @@ fn what_belonged_to_a_transaction_is_not_run_outside_of_it() {
         assert!(is_told, "{error:?}");
     }
     for transaction in transactions {
-        for sql in ["INSERT INTO t VALUES (1)", "COMMIT"] {
-            let error = transaction.execute(sql, ()).unwrap_err();
+        let inserted = transaction.execute("INSERT INTO t VALUES (1)", ());
+        for error in [inserted.unwrap_err(), transaction.commit().unwrap_err()] {
             let is_told = matches!(error, Error::NotLeader { .. } | Error::OutcomeUnknown);
             assert!(is_told, "{error:?}");
         }
@@ -428,7 +424,7 @@ fn what_belonged_to_a_transaction_is_not_run_outside_of_it() {
 fn a_transaction_does_not_outlive_the_leadership_that_it_began_under() {
     let cluster = start();
     let node = cluster.leader();
-    let transaction = node.database("app").unwrap().transaction().unwrap();
+    let transaction = node.database("app").unwrap().begin().unwrap();
     let own = node.status().unwrap().leader.unwrap();
     let lead = |id: u64| {
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -443,8 +439,8 @@ fn a_transaction_does_not_outlive_the_leadership_that_it_began_under() {
     };
     lead(own.id.0 % 3 + 1);
     lead(own.id.0);
-    for sql in ["INSERT INTO t VALUES (1)", "COMMIT"] {
-        let error = transaction.execute(sql, ()).unwrap_err();
+    let inserted = transaction.execute("INSERT INTO t VALUES (1)", ());
+    for error in [inserted.unwrap_err(), transaction.commit().unwrap_err()] {
         assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
     }
 }
@@ -473,7 +469,7 @@ fn without_a_leader_a_call_says_so_in_time() {
         });
         scope.spawn(|| assert!(node.database("new").is_err()));
         scope.spawn(|| assert!(node.drop_database("app").is_err()));
-        scope.spawn(|| assert!(database.transaction().is_err()));
+        scope.spawn(|| assert!(database.begin().is_err()));
     });
     println!("four refusals took {:?}", began.elapsed());
     // What is here can be read.

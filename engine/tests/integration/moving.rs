@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, ClientOptions, Node, wire::Role};
+use ringlite_node::local_cluster::free_addresses;
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

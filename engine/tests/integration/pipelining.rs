@@ -169,17 +169,17 @@ fn a_pipelined_transaction_waits_for_the_write_lock_as_a_whole() {
 fn a_streamed_result_blocks_no_other_statement_and_can_be_interrupted() {
     let cluster = Cluster::start_with(STABLE_ELECTION_TIMEOUT);
     let database = cluster.followers()[0].database("app").unwrap();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n";
     let large = format!("{endless} LIMIT 100000");
-    let mut unpolled = Box::pin(transaction.query_async(&large, ()));
+    let mut unpolled = Box::pin(transaction.query_as_async::<i64>(&large, ()));
     assert!(block_on(poll_once(&mut unpolled)).is_none());
     transaction.execute("DELETE FROM t", ()).unwrap();
-    assert_eq!(block_on(unpolled).unwrap().into_values().len(), 100_000);
+    assert_eq!(block_on(unpolled).unwrap().len(), 100_000);
     // The interrupt often reaches the leader together with its query.
     let without_rows = format!("{endless} WHERE i = 0");
     for sql in [endless, &without_rows].repeat(20) {
-        let mut interrupted = Box::pin(transaction.query_async(sql, ()));
+        let mut interrupted = Box::pin(transaction.query_as_async::<i64>(sql, ()));
         assert!(block_on(poll_once(&mut interrupted)).is_none());
         transaction.interrupt_handle().interrupt();
         assert_eq!(block_on(interrupted).unwrap_err(), Error::interrupted());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::embedded_cluster::{Cluster, HEARTBEAT};
 use futures_lite::future::{block_on, poll_once};
-use ringlite::{Database, Error, Node, ReadLevel, params};
+use ringlite::{Database, Error, Node, ReadLevel, Statements as _, params};
 
 const COUNT: &str = "SELECT count(*) FROM t";
 const ENDLESS: &str =
@@ -287,7 +287,7 @@ fn readers_on_many_threads_see_whole_transactions() {
         }
         let _stop_anyway = StopOnDrop(&stop);
         for _ in 0..100 {
-            let transaction = database.transaction().unwrap();
+            let transaction = database.begin().unwrap();
             transaction
                 .execute("UPDATE pair SET a = a + 1", ())
                 .unwrap();
@@ -315,7 +315,7 @@ fn a_read_ends_at_the_limit_of_snapshots() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = Node::builder(data.path())
         .wal_bytes(256 << 10)
-        .read_time(Duration::from_millis(200))
+        .read_timeout(Duration::from_millis(200))
         .start()
         .unwrap();
     let database = node.database("app").unwrap();
@@ -600,8 +600,8 @@ fn a_read_that_keeps_a_full_wal_from_being_restarted_is_ended() {
     const LIMIT: Duration = Duration::from_secs(200);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = Node::builder(directory.path())
-        .read_time(2 * LIMIT)
-        .statement_time(2 * LIMIT)
+        .read_timeout(2 * LIMIT)
+        .statement_timeout(2 * LIMIT)
         .start()
         .unwrap();
     let database = node.database("app").unwrap();

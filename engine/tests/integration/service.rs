@@ -12,10 +12,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, ClientOptions};
+use ringlite_node::local_cluster::free_addresses;
 
-const ARGUMENTS: &str = "RINGLITE_TEST_ARGUMENTS";
+const ARGUMENTS: &str = "TEST_ARGUMENTS";
 const CUSTOMERS: u64 = 12;
 /// The leader is killed after half of them.
 const ORDERS: u64 = 1_200;

@@ -123,7 +123,7 @@ fn failures(node: &Node) -> Vec<Error> {
     ]
     .map(write)
     .into();
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     for sql in [
         "INSERT OR ROLLBACK INTO u VALUES (1, 2)",
         "INSERT INTO u VALUES (3, 3)",
@@ -131,9 +131,7 @@ fn failures(node: &Node) -> Vec<Error> {
     ] {
         failures.push(transaction.execute(sql, ()).unwrap_err());
     }
-    let transaction = database.transaction().unwrap();
-    transaction.execute("COMMIT", ()).unwrap();
-    failures.push(transaction.execute("SELECT 1", ()).unwrap_err());
+    failures.push(transaction.commit().unwrap_err());
     failures.push(database.execute("ATTACH 'missing' AS m", ()).unwrap_err());
     failures.push(database.query("SELECT 1; SELECT 2", ()).unwrap_err());
     failures.push(database.query("", ()).unwrap_err());
@@ -141,7 +139,7 @@ fn failures(node: &Node) -> Vec<Error> {
     failures.push(node.drop_database("missing").unwrap_err());
     let dropped = node.database("dropped").unwrap();
     dropped.execute("CREATE TABLE t (x)", ()).unwrap();
-    let open = dropped.transaction().unwrap();
+    let open = dropped.begin().unwrap();
     node.drop_database("dropped").unwrap();
     failures.push(dropped.execute("SELECT x FROM t", ()).unwrap_err());
     failures.push(open.execute("SELECT x FROM t", ()).unwrap_err());

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ringlite::wire::{PROTOCOL_VERSION, Request};
 use ringlite::{Node, NodeBuilder};
+use ringlite_protocol::{PROTOCOL_VERSION, Request};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Set for a child process of a test, which then connects to this abstract socket.

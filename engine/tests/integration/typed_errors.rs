@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use proptest::prelude::*;
 use ringlite::rusqlite::ffi;
-use ringlite::wire::{BODY_BYTES_MAX, FrameHeader, PROTOCOL_VERSION, Request, Response};
 use ringlite::{Client, Error};
+use ringlite_protocol::{BODY_BYTES_MAX, FrameHeader, PROTOCOL_VERSION, Request, Response};
 use ringlite_raft::NodeId;
 use ringlite_replica::{BusyReason, ErrorKind, NodeAddress};
 

@@ -10,13 +10,10 @@ use std::{
     time::Duration,
 };
 
-use ringlite::{
-    Column, ColumnKind, RowBatch, Value,
-    client::{Client, ClientError, ClientOptions},
-    wire::{
-        BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response, Role,
-        ServerEntry,
-    },
+use ringlite::{Client, ClientError, ClientOptions, Column, ColumnKind, RowBatch, Value};
+use ringlite_protocol::{
+    BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response, Role,
+    ServerEntry,
 };
 
 /// Starts a server that answers each request by `respond`: no response closes the connection.

@@ -7,12 +7,10 @@ use std::{
 };
 
 use proptest::{collection::vec, prelude::*};
-use ringlite::{
-    Column, ColumnKind, RowBatch, Value,
-    wire::{
-        BODY_BYTES_MAX, ClusterFormat, DatabaseEntry, DumpFile, FRAME_HEADER_BYTES, FrameHeader,
-        MemberEntry, Password, Principal, Request, Response, Role, ServerEntry, decode_servers,
-    },
+use ringlite::{Column, ColumnKind, RowBatch, Value};
+use ringlite_protocol::{
+    BODY_BYTES_MAX, ClusterFormat, DatabaseEntry, DumpFile, FRAME_HEADER_BYTES, FrameHeader,
+    MemberEntry, Password, Principal, Request, Response, Role, ServerEntry, decode_servers,
 };
 
 /// Counts what each thread allocates, to prove that no count in a message is believed.

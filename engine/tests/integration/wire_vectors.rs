@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use ringlite::{
-    Column, ColumnKind, RowBatch, Value,
-    wire::{
-        ClusterFormat, DumpFile, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request,
-        Response, Role, ServerEntry, VFS_NAME, WireError, decode_servers, dump_around,
-    },
+use ringlite::{Column, ColumnKind, RowBatch, Value};
+use ringlite_protocol::{
+    ClusterFormat, DumpFile, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response,
+    Role, ServerEntry, VFS_NAME, WireError, decode_servers, dump_around,
 };
 
 fn hex(text: &str) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //! network.
 //!
 //! Each test delivers its messages explicitly, and so controls exactly what arrives when. In a
-//! build with the feature `mutations`, `RINGLITE_MUTATION` enables a known bug, and a test must
+//! build with the feature `mutations`, `SIM_MUTATION` enables a known bug, and a test must
 //! then fail.
 
 mod compaction;

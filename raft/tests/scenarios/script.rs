@@ -48,7 +48,7 @@ pub(crate) fn started_with_debt(
     debt: Option<EntryId>,
 ) -> Result<Raft, ConfigError> {
     #[cfg(feature = "mutations")]
-    if let Ok(name) = std::env::var("RINGLITE_MUTATION") {
+    if let Ok(name) = std::env::var("SIM_MUTATION") {
         ringlite_raft::mutation::switch_on(&name);
     }
     let tail: Vec<Entry> = (1..)

@@ -56,7 +56,7 @@ def test_settings_take_effect(tmp_path: Path) -> None:
         ringlite.Node(tmp_path, colour="red")
     limit = datetime.timedelta(milliseconds=200)
     with ringlite.Node(
-        tmp_path, listen="127.0.0.1:0", id=7, shards=2, statement_time=limit
+        tmp_path, listen="127.0.0.1:0", id=7, shards=2, statement_timeout=limit
     ) as node:
         with pytest.raises(ringlite.OperationalError, match="--statement-time"):
             node.connect().execute(ENDLESS)
@@ -116,7 +116,7 @@ def test_a_commit_without_a_majority_has_an_unknown_outcome(tmp_path: Path) -> N
 
 
 def test_a_script_that_has_committed_is_not_called_retryable(tmp_path: Path) -> None:
-    with ringlite.Node(tmp_path, write_wait="50ms") as node:
+    with ringlite.Node(tmp_path, busy_timeout="50ms") as node:
         db, other = node.connect("a"), node.connect("b")
         other.execute("CREATE TABLE t (id)")
         other.begin()

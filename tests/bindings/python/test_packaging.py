@@ -1,4 +1,4 @@
-"""pip installs the package from the repository. RINGLITE_MODULE spares it the compilation."""
+"""pip installs the package from the repository. NATIVE_MODULE spares it the compilation."""
 
 import subprocess
 import sys

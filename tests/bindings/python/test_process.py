@@ -167,7 +167,7 @@ def test_the_child_of_a_fork_is_refused_and_ends(tmp_path: Path) -> None:
 def test_the_interpreter_ends_and_stops_its_nodes_first(tmp_path: Path) -> None:
     program = f"""
         import contextlib, threading, ringlite
-        node = ringlite.Node("data", statement_time=0, read_time="1h", slow_statement=0)
+        node = ringlite.Node("data", statement_timeout=0, read_timeout="1h", slow_statement=0)
         db = node.connect()
         db.executescript("CREATE TABLE t (id); INSERT INTO t VALUES (1)")
         db.execute("INSERT INTO t VALUES (2)")

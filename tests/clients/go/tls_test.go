@@ -50,7 +50,7 @@ func TestAClientWithACertificateOutlivesTheLeader(t *testing.T) {
 		"--tls-ca", file("ca.pem"),
 		"--tls-cert", file("127.0.0.1.pem"),
 		"--tls-key", file("127.0.0.1.key"),
-		"--tls-ask-clients",
+		"--tls-require-client-cert",
 	}
 	cluster := own(t, 3)
 	leader, _, err := cluster.Leader(patient(t))

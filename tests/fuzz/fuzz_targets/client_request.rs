@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringlite::wire::{Request, Response};
+use ringlite_protocol::{Request, Response};
 
 fuzz_target!(|data: &[u8]| {
     let Some(([kind, schema], body)) = data.split_first_chunk::<2>() else {

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringlite::wire::Request;
+use ringlite_protocol::Request;
 
 fuzz_target!(|data: &[u8]| {
     let Some((choice, body)) = data.split_first() else {

@@ -82,7 +82,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "deep")]
     without_deep: bool,
     /// How many tests run concurrently [default: two for each core]
-    #[arg(long, env = "RINGLITE_TEST_JOBS")]
+    #[arg(long, env = "TEST_JOBS")]
     jobs: Option<NonZero<usize>>,
 }
 

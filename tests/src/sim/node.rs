@@ -138,6 +138,8 @@ impl Identity {
                 incarnation: founder.id.0,
                 failure_domain: 0,
                 databases_max: 0,
+                position: 0,
+                leader_priority: 0,
                 weight: 0,
                 assigned: None,
             };

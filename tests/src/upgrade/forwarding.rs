@@ -191,7 +191,7 @@ impl Drop for Forwarding {
 }
 
 fn embed(data: &Path, addresses: &[String], arguments: &[String]) -> Node {
-    let address = ringlite::local_cluster::free_addresses(1).expect("there are ports");
+    let address = ringlite_node::local_cluster::free_addresses(1).expect("there are ports");
     let mut builder = Node::builder(data).listen(&address[0]);
     for pair in arguments.chunks(2) {
         let set = builder.set(pair[0].trim_start_matches('-'), &pair[1]);

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::client::ClientError;
-use ringlite::local_cluster::{Launch, LocalCluster};
+use ringlite::ClientError;
 use ringlite::{Client, ClientOptions, ReadLevel, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::progress::{Progress, StopOnDrop};
 use ringlite_tests::{process, scene};
 

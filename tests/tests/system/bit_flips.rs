@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::proxy::{Flip, HELLO, Proxy};
 use ringlite_tests::{process, scene, segments};

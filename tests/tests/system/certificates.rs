@@ -101,7 +101,9 @@ fn a_new_node_refuses_a_certificate_that_its_peers_would_reject() {
     ] {
         issue(own.path(), &params, ca);
         let builder = Node::builder(&data).tls(files(own.path(), "node"));
-        let builder = builder.listen("127.0.0.1:0").address(format!("{host}:1"));
+        let builder = builder
+            .listen("127.0.0.1:0")
+            .advertise_address(format!("{host}:1"));
         let error = builder.start().err().unwrap().to_string();
         assert!(error.contains("node.pem: "), "{error}");
         assert!(error.contains(cause), "{cause}: {error}");

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::LocalCluster;
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::LocalCluster;
 use ringlite_tests::{process, scene};
 use tempfile::TempDir;
 

@@ -70,6 +70,7 @@ fn an_invalid_file_or_variable_is_named_and_nothing_starts() {
         ("RINGLITE_CONFIG", "b.toml", "b.toml: No such file"),
         ("RINGLITE_HEARTBEAT", "50", "RINGLITE_HEARTBEAT cannot be"),
         ("RINGLITE_EXPECT", "3", "set both"),
+        ("RINGLITE_TLS_ASK_CLIENTS", "true", "is unknown"),
         ("RINGLITE_TLS_CA", "ca.pem", "--tls-cert"),
     ] {
         let mut command = Command::new(PROGRAM);
@@ -112,8 +113,8 @@ fn the_reference_page_lists_the_defined_settings() {
         expected += &format!("| **{}** | | | |\n", section[0].section);
         expected.extend(section.iter().map(table_row));
     }
-    if std::env::var_os("RINGLITE_WRITE_PAGES").is_some() {
+    if std::env::var_os("WRITE_PAGES").is_some() {
         return std::fs::write(&path, expected).unwrap();
     }
-    assert!(page == expected, "rewrite it with RINGLITE_WRITE_PAGES=1");
+    assert!(page == expected, "rewrite it with WRITE_PAGES=1");
 }

@@ -8,9 +8,9 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::Launch;
-use ringlite::wire::{PROTOCOL_VERSION, Request, Response};
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::Launch;
+use ringlite_protocol::{PROTOCOL_VERSION, Request, Response};
 use ringlite_tests::raw::{Answer, RawConnection};
 use ringlite_tests::{process, scene};
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, ReadLevel, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::disk::Disk;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::{Nodes, wait_until};

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringlite::client::Executed;
-use ringlite::local_cluster::LocalCluster;
 use ringlite::{Client, ClientError, Database, Error, Node, Value};
+use ringlite_node::local_cluster::LocalCluster;
 use ringlite_tests::differential::{self, Broken, COUNTS, Subject, Tally};
 use ringlite_tests::generator::{Random, Statement};
 use ringlite_tests::reference::{Answer, Failure};

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Says which node a program is, where its data are, and who the members are.
-const PART: &str = "RINGLITE_TEST_PART";
+const PART: &str = "TEST_PART";
 const NODES: u64 = 3;
 const THREADS: usize = 2;
 /// Longer than an election takes.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::Value;
-use ringlite::local_cluster::LocalCluster;
+use ringlite_node::local_cluster::LocalCluster;
 use ringlite_tests::{process, scene};
 use rustix::process::{Pid, Signal};
 

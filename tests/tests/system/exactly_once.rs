@@ -8,8 +8,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Database, Error, Node, Statements};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::progress::StopOnDrop;
 use ringlite_tests::{process, scene};

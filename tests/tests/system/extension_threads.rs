@@ -4,8 +4,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::scene;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");

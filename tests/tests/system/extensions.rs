@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::Launch;
 use ringlite::{Node, ReadLevel, Value};
+use ringlite_node::local_cluster::Launch;
 use ringlite_tests::scene;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");

@@ -17,9 +17,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use ringlite::local_cluster::{Launch, LocalCluster};
-use ringlite::wire::{FailureCode, Request, Response};
 use ringlite::{Client, ClientError, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
+use ringlite_protocol::{FailureCode, Request, Response};
 use ringlite_tests::author::Author;
 use ringlite_tests::disk::{Disk, Fault, Image, Mounted, Operation};
 use ringlite_tests::history::History;

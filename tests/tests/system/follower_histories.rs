@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
-use ringlite::local_cluster::{Launch, LocalCluster};
-use ringlite::wire::Role;
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
+use ringlite_protocol::Role;
 use ringlite_tests::netns::Network;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};

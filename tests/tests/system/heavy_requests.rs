@@ -10,8 +10,8 @@ use std::path::Path;
 use std::thread;
 
 use ringlite::client::SourceFile;
-use ringlite::wire::Request;
 use ringlite::{Client, ClientError, Value};
+use ringlite_protocol::Request;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::RawConnection;

@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use ringlite::Value;
-use ringlite::wire::{
+use ringlite_protocol::{
     BODY_BYTES_MAX, FrameHeader, PARAMETERS_MAX, PROTOCOL_VERSION, Request, Response,
 };
 use ringlite_tests::lone_node::LoneNode;
@@ -422,7 +422,7 @@ fn connections_that_never_speak_keep_nobody_out() {
 fn a_client_that_takes_no_more_of_what_it_has_asked_for_loses_the_connection() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     // Enough to make the answers on a busy machine: who is refused in time is a good client.
-    let command = [PROGRAM, "serve", "--read-time", "3s"];
+    let command = [PROGRAM, "serve", "--read-timeout", "3s"];
     let mut node = LoneNode::spawn(&command, &directory.path().join("data"), 0);
     let mut client = node.wait_until_it_serves().unwrap();
     client.open(DATABASE).unwrap();
@@ -475,7 +475,7 @@ fn a_client_that_takes_a_dump_drop_by_drop_loses_the_connection() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     network.on(0, || {
         std::fs::write("/proc/sys/net/ipv4/tcp_wmem", "4096 16384 65536").unwrap();
-        let command = [PROGRAM, "serve", "--read-time", "500ms"];
+        let command = [PROGRAM, "serve", "--read-timeout", "500ms"];
         let mut node = LoneNode::spawn(&command, &directory.path().join("data"), 0);
         let mut client = node.wait_until_it_serves().unwrap();
         client.open(DATABASE).unwrap();

@@ -552,7 +552,7 @@ fn request_bodies_may_be_gzip_and_are_bounded_after_decompression() {
 
 #[test]
 fn a_half_closed_client_is_answered_and_a_closed_one_cancels() {
-    let (_directory, nodes, addresses) = cluster(1, &["--statement-time", "1h"]);
+    let (_directory, nodes, addresses) = cluster(1, &["--statement-timeout", "1h"]);
     let node = &addresses[0];
     execute(node, "CREATE TABLE t (a)");
     let endless = json!([format!("INSERT INTO t {COUNT_TO} SELECT max(i) FROM n")]).to_string();

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::netns::Network;
 use ringlite_tests::{process, scene};
 use rustix::process::Signal;

@@ -7,8 +7,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::LocalCluster;
 use ringlite::{Client, ClientOptions, Value};
+use ringlite_node::local_cluster::LocalCluster;
 use ringlite_tests::oracle::{self, Oracle};
 use ringlite_tests::progress::Progress;
 use ringlite_tests::{process, scene, segments};

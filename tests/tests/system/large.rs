@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Node, ReadLevel, Value, params};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::{process, scene};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::trace::{self, Tracer};
 use ringlite_tests::{process, scene};
 use rustix::process::Signal;

@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};
 use tempfile::TempDir;

@@ -6,9 +6,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::raw::{Answer, RawConnection};
 use ringlite_tests::{process, scene};
@@ -332,7 +332,7 @@ fn a_long_statement_ends_with_its_client() {
 #[test]
 fn a_statement_is_stopped_at_the_limit_and_a_killed_leader_leaves_nothing() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut cluster = start(directory.path(), &["--statement-time", "700ms"]);
+    let mut cluster = start(directory.path(), &["--statement-timeout", "700ms"]);
     let mut client = scene::open(&mut cluster, SLOW);
     for sql in [ENDLESS, ENDLESS_WRITE] {
         let begun = Instant::now();

@@ -59,7 +59,6 @@ mod preferred_leader;
 mod proxies;
 mod read_levels;
 mod rebuilds;
-mod released_commands;
 mod released_data;
 mod released_sqlx;
 mod restarts;

@@ -26,7 +26,7 @@ fn of_thread(process: u32, name: &str, file: &str) -> Result<String, String> {
 #[test]
 fn separate_nodes_are_pinned_to_different_cores() {
     machine::require_programs(&["unshare"]);
-    if ringlite::cores(Path::new(".")).len() < 2 {
+    if ringlite_runtime::machine::cores::cores(Path::new(".")).len() < 2 {
         machine::lacks("two cores");
     }
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

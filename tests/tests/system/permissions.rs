@@ -3,7 +3,7 @@
 //! Generated statements run twice for each user, against two data sets that differ wherever the
 //! user lacks `read`, and all rows and errors must be the same. What `docs/guides/security.md`
 //! names as visible is left out: both sets have one schema, no statement violates a constraint, and
-//! rowids and counts of changed rows are not compared. `RINGLITE_PERMISSION_SEEDS` runs more seeds.
+//! rowids and counts of changed rows are not compared. `PERMISSION_SEEDS` runs more seeds.
 
 use std::process::Command;
 use std::time::Duration;
@@ -249,7 +249,7 @@ fn transcript(server: &Server, user: &str, seed: u64) -> Vec<(String, String)> {
 #[test]
 fn no_answer_depends_on_data_that_the_user_may_not_read() {
     let server = Server::start(&USERS);
-    let seeds = process::size("RINGLITE_PERMISSION_SEEDS", 1) as u64;
+    let seeds = process::size("PERMISSION_SEEDS", 1) as u64;
     for (seed, (user, permissions)) in (0..seeds * 10).zip(USERS.iter().cycle()) {
         let [first, second] = [0, 1].map(|set| {
             for (database, permissions) in DATABASES.iter().zip(permissions) {

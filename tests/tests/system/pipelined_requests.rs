@@ -1,7 +1,7 @@
 //! A client of dqlite's protocol that sends a transaction without waiting for the responses.
 
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, Value};
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::Nodes;
 use ringlite_tests::raw::{Answer, RawConnection};
 

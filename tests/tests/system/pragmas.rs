@@ -4,8 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, Database, Node, NodeBuilder, ReadLevel, Result, Statements, Value};
+use ringlite_node::local_cluster::free_addresses;
 use ringlite_tests::nodes::wait_until;
 use serde_json::json;
 use tempfile::TempDir;

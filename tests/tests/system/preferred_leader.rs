@@ -152,7 +152,7 @@ fn a_manual_transfer_and_an_open_transaction_outrank_priorities() {
     let preferred = members[PREFERRED]["id"].as_u64().unwrap();
     nodes
         .leader()
-        .assign_role(preferred, ringlite::wire::Role::Voter)
+        .assign_role(preferred, ringlite_protocol::Role::Voter)
         .unwrap();
 
     nodes.leader().transfer_leadership(1).unwrap();

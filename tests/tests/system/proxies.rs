@@ -4,8 +4,8 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, shard_of};
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::{Answer, RawConnection};
 use ringlite_tests::scene::persist;

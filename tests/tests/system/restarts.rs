@@ -7,7 +7,7 @@ use ringlite::Node;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::process;
 
-const IS_CHILD: &str = "RINGLITE_TEST_COUNTS_DESCRIPTORS";
+const IS_CHILD: &str = "TEST_COUNTS_DESCRIPTORS";
 
 /// Counting descriptors needs a process without other tests, so this test runs itself in one.
 #[test]

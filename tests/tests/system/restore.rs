@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::LocalCluster;
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, ClientOptions, Value};
+use ringlite_node::local_cluster::LocalCluster;
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::process::{self, Finished};
 use ringlite_tests::raw::{Answer, RawConnection};
 use ringlite_tests::scene;

@@ -1,7 +1,7 @@
 //! Changes of members that concern more than the first shard.
 
-use ringlite::wire::Request;
 use ringlite::{Client, shard_of};
+use ringlite_protocol::Request;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;

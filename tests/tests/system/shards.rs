@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ringlite::local_cluster::free_addresses;
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, ClientError, ClientOptions, shard_of};
+use ringlite_node::local_cluster::free_addresses;
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
 use ringlite_tests::progress::Progress;

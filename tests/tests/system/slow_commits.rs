@@ -1,6 +1,6 @@
 //! The attribution of the slowest commits.
 
-use ringlite::wire::Response;
+use ringlite_protocol::Response;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::{Answer, RawConnection};
 

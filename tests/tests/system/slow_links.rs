@@ -6,9 +6,9 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
-use ringlite::wire::Role;
 use ringlite::{Client, ClientOptions, ReadLevel};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
+use ringlite_protocol::Role;
 use ringlite_tests::netns::Network;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};

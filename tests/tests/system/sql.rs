@@ -6,8 +6,8 @@
 
 use std::ops::ControlFlow;
 
-use ringlite::local_cluster::LocalCluster;
 use ringlite::{Client, ClientError, Value};
+use ringlite_node::local_cluster::LocalCluster;
 use ringlite_tests::shell::{self, Format, Shell};
 use ringlite_tests::{process, scene};
 use tempfile::TempDir;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster, free_addresses};
-use ringlite::wire::Role;
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster, free_addresses};
+use ringlite_protocol::Role;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::machine;
 use ringlite_tests::nodes::Nodes;
@@ -209,10 +209,10 @@ fn settings_that_make_no_sense_are_refused() {
             &["--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"],
             "needs a fixed port",
         ),
-        (ALONE, &["--address", "h:0"], "h:0"),
+        (ALONE, &["--advertise-address", "h:0"], "h:0"),
         (ALONE, &["--join", "h:1,h"], "--join: \"h\" is no address"),
         (ALONE, &["--cores", "9999"], "core 9999"),
-        (ALONE, &["--read-time", "0"], "more than 0"),
+        (ALONE, &["--read-timeout", "0"], "more than 0"),
     ]
     .into_iter()
     .enumerate()
@@ -233,7 +233,7 @@ fn arguments_that_cannot_be_read_are_told_with_a_hint() {
         (&["d", "--nonsense"], "--nonsense"),
         (&["d", "--wal-size", "64"], "from 16.0 KiB to 64.0 GiB"),
         (&["d", "--wal-size", "64kilo"], "--wal-size"),
-        (&["d", "--statement-time", "30"], "--statement-time"),
+        (&["d", "--statement-timeout", "30"], "--statement-time"),
         (&["d", "--spin", "11ms"], "at most 10ms"),
     ] {
         let finished = serve(arguments);

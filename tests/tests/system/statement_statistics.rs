@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, ReadLevel, Statements};
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::{Answer, RawConnection};
 use serde_json::Value;

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::trace::{self, Call, Tracer};
 use ringlite_tests::{process, scene};
 

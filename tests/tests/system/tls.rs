@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::local_cluster::{Launch, LocalCluster, free_addresses};
 use ringlite::{Client, ClientOptions, TlsFiles};
+use ringlite_node::local_cluster::{Launch, LocalCluster, free_addresses};
 use ringlite_tests::certificates::{self, options as files};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::oracle::{self, Oracle};

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite::client::Client;
+use ringlite::Client;
 use ringlite::{ClientError, ClientOptions, ReadLevel, TlsFiles, Value};
 use ringlite_tests::certificates;
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -557,7 +557,7 @@ fn passwords_open_the_door_and_wrong_ones_are_slowed_down() {
     let data = guarded.nodes.nodes[0].data.clone();
     guarded.nodes.stop(0);
     let mut command = Command::new(PROGRAM);
-    let regain = command.args(["user", "regain"]).arg(data);
+    let regain = command.args(["user", "reset-admin"]).arg(data);
     let regained = process::run(
         regain.args(["carol", "--token"]),
         b"",

@@ -8,7 +8,6 @@ use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::NodeError;
 use ringlite_protocol::DatabaseEntry;
 use ringlite_replica::{NodeAddress, Result, Status};
-use ringlite_runtime::stages::StageTimes;
 
 use super::{Node, NodeBuilder};
 use crate::Database;
@@ -93,18 +92,6 @@ impl Node {
     /// See [`Node::shard_statuses`].
     pub async fn shard_statuses_async(&self) -> Result<Vec<Status>> {
         self.handle().query_all(ShardCommand::Status).await
-    }
-
-    /// Async version of [`Node::stages`].
-    ///
-    /// # Errors
-    /// See [`Node::stages`].
-    pub async fn stages_async(&self) -> Result<Vec<StageTimes>> {
-        Ok(self
-            .handle()
-            .query_all(ShardCommand::Stages)
-            .await?
-            .concat())
     }
 
     /// Async version of [`Node::wait_for_leader`].

@@ -1,7 +1,5 @@
 //! The configuration of a node.
 
-mod aliases;
-
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;

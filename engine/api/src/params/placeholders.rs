@@ -44,6 +44,16 @@ pub(crate) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
     Ok(names)
 }
 
+/// Whether any statement of `sql` has a parameter.
+pub(crate) fn has_any(sql: &str) -> bool {
+    tokens(sql).any(|it| {
+        matches!(
+            it.as_bytes(),
+            [b'?', ..] | [b':' | b'@' | b'$' | b'#', _, ..]
+        )
+    })
+}
+
 fn refused(message: String) -> Error {
     let code = rusqlite::ffi::SQLITE_ERROR;
     Error::Sqlite { code, message }

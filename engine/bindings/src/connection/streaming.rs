@@ -1,6 +1,7 @@
 //! Queries whose rows are fetched in batches, so that their size is not limited.
 
-use ringlite::{RowBatch, StatementText, Value};
+use ringlite::{RowBatch, Value};
+use ringlite_api::StatementText;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 
 use super::{Connection, check_count};

@@ -132,7 +132,7 @@ impl Shell {
     fn set(&mut self, name: &str, arguments: &[&str]) -> Result<bool, CommandError> {
         let style = &mut self.session.style;
         match (name, arguments) {
-            ("mode" | "format", [format]) => {
+            ("mode", [format]) => {
                 (style.format, style.separator) = (format_named(format)?, None);
             }
             ("mode", ["insert", table]) => {
@@ -313,7 +313,7 @@ impl Shell {
 fn print_help(out: &mut impl Write, command: &Command) -> io::Result<()> {
     match command.name {
         "import" => write!(out, "{}", import::help()),
-        "mode" | "format" => {
+        "mode" => {
             let formats = Format::value_variants().iter();
             for format in formats.filter_map(ValueEnum::to_possible_value) {
                 let help = format.get_help().cloned().unwrap_or_default();

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::wire::Role;
 use ringlite::{Client, ClientOptions, Value};
 use ringlite_libdqlite::{ListedMember, Node};
+use ringlite_node::local_cluster::free_addresses;
 use ringlite_raft::MemberRole;
 use tempfile::TempDir;
 

@@ -559,6 +559,8 @@ fn initial_member(member: &ringlite_log::KnownMember) -> ringlite_raft::Member {
         failure_domain: 0,
         weight: 0,
         databases_max: 0,
+        position: 0,
+        leader_priority: 0,
         assigned: None,
     };
     ringlite_raft::Member {

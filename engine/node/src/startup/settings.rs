@@ -6,6 +6,7 @@ mod parse;
 mod secrets;
 mod setting;
 mod sources;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -21,6 +22,7 @@ pub use self::definitions::{DATA_DEFAULT, SETTINGS};
 pub use self::secrets::reject_key;
 pub use self::setting::Setting;
 pub use self::sources::{CONFIG_VARIABLE, find};
+pub use self::variables::reject_unknown_variables;
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringlite_raft::{LogIndex, Membership, NodeId};
 
 use super::Context;
-use crate::member::{Extension, Member};
+use crate::member::Member;
 use crate::{ClusterSettings, Error, MemberStatus, NodeAddress};
 
 impl Context {
@@ -31,6 +31,8 @@ impl Context {
                 failure_domain: 0,
                 weight: 0,
                 databases_max: 0,
+                position: 0,
+                leader_priority: 0,
                 assigned: None,
             }
         })
@@ -154,14 +156,10 @@ impl Context {
         self.config.options.or(self.stored_settings()).is_managed()
     }
 
-    pub(crate) fn extension_of(&self, id: NodeId) -> Extension {
-        let member = self.raft.configuration().member(id);
-        member.map(Extension::of).unwrap_or_default()
-    }
-
     /// It is 0 in all shards but the first.
     pub(crate) fn leader_priority_of(&self, id: NodeId) -> u64 {
-        self.extension_of(id).leader_priority
+        let member = self.raft.configuration().member(id).and_then(Member::of);
+        member.map_or(0, |member| member.leader_priority)
     }
 
     /// The settings to store so that `options` take effect; `None` if they are stored already.

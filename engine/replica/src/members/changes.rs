@@ -14,7 +14,7 @@ use super::{Members, managed};
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::error::BusyReason;
-use crate::member::{Extension, Member};
+use crate::member::Member;
 use crate::request::{MemberRequest, Reply, RequestId};
 use crate::{ClusterSettings, Error};
 
@@ -245,14 +245,17 @@ fn step_to_settings(context: &Context, options: ClusterSettings) -> Result<Step,
 }
 
 fn step_to_priority(context: &Context, member: &Member, priority: u64) -> Result<Step, Error> {
-    let (id, mut extension) = (member.id, context.extension_of(member.id));
-    if std::mem::replace(&mut extension.leader_priority, priority) == priority {
+    if member.leader_priority == priority {
         return Ok(Step::Done(Reply::Done));
     }
     if context.format_level() < FormatLevel::UNATTENDED {
         return Err(Error::busy(BusyReason::FormatLevel));
     }
-    let context = member.context_with(extension);
+    let wanted = Member {
+        leader_priority: priority,
+        ..member.clone()
+    };
+    let (id, context) = (member.id, wanted.context());
     Ok(Step::Change(MembershipChange::SetContext { id, context }))
 }
 
@@ -274,7 +277,7 @@ fn step_to_assignment(
         assigned.assigned = role;
         return Ok(Step::Change(MembershipChange::SetContext {
             id: member.id,
-            context: assigned.context_with(context.extension_of(member.id)),
+            context: assigned.context(),
         }));
     }
     Ok(role.map_or(Step::Done(Reply::Done), |role| {
@@ -344,7 +347,7 @@ fn step_to_join(
         let member = managed::added_member(members, *id)?;
         return match managed::step_to_vacate(context, member, *incarnation, *was_member)? {
             Some(step) => Ok(step),
-            None => step_to_details(context, member, &with_details(member.clone())?),
+            None => step_to_details(member, &with_details(member.clone())?),
         };
     }
     let known = members.iter().find(|it| it.incarnation == *incarnation);
@@ -357,7 +360,7 @@ fn step_to_join(
         member.incarnation == 0 && id.map_or(member.address == *address, |id| id == member.id)
     });
     if let Some(member) = known.or(reserved) {
-        return step_to_details(context, member, &with_details(member.clone())?);
+        return step_to_details(member, &with_details(member.clone())?);
     }
     check_address(context, address)?;
     if let Some(other) = id.and_then(|id| members.iter().find(|member| member.id == id)) {
@@ -496,12 +499,14 @@ fn spare(id: NodeId, address: &str) -> Member {
         failure_domain: 0,
         weight: 0,
         databases_max: 0,
+        position: 0,
+        leader_priority: 0,
         assigned: None,
     }
 }
 
 /// The next step to update a member to `wanted`, which has the details that it has reported.
-fn step_to_details(context: &Context, member: &Member, wanted: &Member) -> Result<Step, Error> {
+fn step_to_details(member: &Member, wanted: &Member) -> Result<Step, Error> {
     let id = member.id;
     if wanted.is_read_replica() && member.role == MemberRole::Voter {
         return Err(rejected(format!(
@@ -509,8 +514,13 @@ fn step_to_details(context: &Context, member: &Member, wanted: &Member) -> Resul
             member.node_address()
         )));
     }
-    Ok(if wanted != member {
-        let context = wanted.context_with(context.extension_of(id));
+    let wanted = Member {
+        position: member.position,
+        leader_priority: member.leader_priority,
+        ..wanted.clone()
+    };
+    Ok(if wanted != *member {
+        let context = wanted.context();
         Step::Change(MembershipChange::SetContext { id, context })
     } else if member.is_read_replica() && member.role == MemberRole::Spare {
         let role = MemberRole::Standby;
@@ -537,13 +547,14 @@ fn weight_of_read_replica() -> Error {
 }
 
 fn addition(context: &Context, member: &Member) -> MembershipChange {
+    let added = Member {
+        position: managed::next_position(context),
+        ..member.clone()
+    };
     MembershipChange::Add {
         id: member.id,
         role: member.role,
-        context: member.context_with(Extension {
-            position: managed::next_position(context),
-            ..Extension::default()
-        }),
+        context: added.context(),
     }
 }
 

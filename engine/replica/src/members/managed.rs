@@ -10,19 +10,13 @@ use super::changes::{Step, rejected};
 use crate::Error;
 use crate::context::Context;
 use crate::error::BusyReason;
-use crate::member::{Extension, Member};
+use crate::member::Member;
 
 /// The position in the order of addition for a new member; 0 unless the cluster is managed.
 pub(super) fn next_position(context: &Context) -> u64 {
-    let members = context.raft.configuration().members().iter();
+    let positions = context.members().into_iter().map(|it| it.position);
     match context.is_managed() {
-        true => {
-            members
-                .map(|it| Extension::of(it).position)
-                .max()
-                .unwrap_or(0)
-                + 1
-        }
+        true => positions.max().unwrap_or(0) + 1,
         false => 0,
     }
 }

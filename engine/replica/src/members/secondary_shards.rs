@@ -253,6 +253,13 @@ pub fn follows(shard: &Status, first: &Status) -> bool {
 fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChange> {
     use MemberRole::{Spare, Standby, Voter};
     let find = |all: &[Member], id| all.iter().find(|member| member.id == id).cloned();
+    // Only the first shard stores these two.
+    let plain = |member: &Member| Member {
+        position: 0,
+        leader_priority: 0,
+        ..member.clone()
+    };
+    let wanted = &Vec::from_iter(wanted.iter().map(plain));
     let mut changes = Vec::new();
     let missing = wanted.iter().filter(|one| find(members, one.id).is_none());
     changes.extend(missing.map(|one| MembershipChange::Add {
@@ -331,6 +338,8 @@ mod tests {
             failure_domain: 0,
             weight,
             databases_max: 0,
+            position: 0,
+            leader_priority: 0,
         }
     }
 

@@ -402,7 +402,7 @@ impl Replica {
     /// The same in order of addition if the cluster is managed, and otherwise by id.
     pub fn ordered_members(&self) -> Vec<Member> {
         let mut members = self.context.members();
-        members.sort_by_key(|member| self.context.extension_of(member.id).position);
+        members.sort_by_key(|member| member.position);
         members
     }
 

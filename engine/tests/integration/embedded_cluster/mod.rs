@@ -4,8 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Node, NodeBuilder, ReadLevel};
+use ringlite_node::local_cluster::free_addresses;
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -110,13 +110,13 @@ fn a_transaction_of_the_program_ends_with_an_operator_s_stop_and_with_its_node()
     let database = node.database("app").unwrap();
     database.execute("CREATE TABLE t (data)", ()).unwrap();
 
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     transaction.execute(&fill("t", 1), ()).unwrap();
     operator.stop_writer("app").unwrap();
     let told = transaction.commit().unwrap_err().to_string();
     assert!(told.contains("an operator has stopped"), "{told}");
 
-    let transaction = database.transaction().unwrap();
+    let transaction = database.begin().unwrap();
     transaction.execute(&fill("t", 20), ()).unwrap();
     node.stop().unwrap();
     transaction.commit().unwrap_err();

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::local_cluster::Launch;
 use ringlite::{Client, Position, ReadLevel};
+use ringlite_node::local_cluster::Launch;
 use ringlite_tests::netns::Network;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::proxy::Proxy;

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Client, ClientOptions};
+use ringlite_node::local_cluster::free_addresses;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{certificates, machine, process};

@@ -447,7 +447,7 @@ fn each_metric_is_explained() {
 #[test]
 fn http_has_a_port_of_its_own_if_that_is_wanted() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let port = ringlite::local_cluster::free_addresses(1)
+    let port = ringlite_node::local_cluster::free_addresses(1)
         .unwrap()
         .remove(0);
     let nodes = Nodes::start(PROGRAM, directory.path(), &["--http", &port]);

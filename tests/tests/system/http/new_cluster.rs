@@ -3,8 +3,8 @@
 use std::net::TcpStream;
 use std::thread;
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::shard_of;
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::wait_until;
 use serde_json::{Value, json};
 

@@ -288,7 +288,7 @@ fn a_clean_stop_of_the_leader_fails_no_write_at_another_node() {
     create_table(&follower);
     let embedded = Node::builder(directory.path().join("embedded"))
         .listen(
-            ringlite::local_cluster::free_addresses(1)
+            ringlite_node::local_cluster::free_addresses(1)
                 .unwrap()
                 .remove(0),
         )

@@ -2,7 +2,7 @@
 //! shows.
 //!
 //! Each line of a `console` block that begins with a prompt is typed, and the block is what is on
-//! the screen then. A block whose fence names a file is that file. `RINGLITE_WRITE_PAGES=1` writes
+//! the screen then. A block whose fence names a file is that file. `WRITE_PAGES=1` writes
 //! the pages anew.
 
 use std::os::unix::fs::PermissionsExt;
@@ -64,7 +64,7 @@ fn assert_is_real(page: &str, desk: &Desk) {
         format!("{fence}\n{}", steady(&screen, desk))
     });
     let real = parts.collect::<Vec<_>>().join("```");
-    if std::env::var_os("RINGLITE_WRITE_PAGES").is_some() {
+    if std::env::var_os("WRITE_PAGES").is_some() {
         return std::fs::write(path, real).unwrap();
     }
     let differing = real

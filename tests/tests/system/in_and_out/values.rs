@@ -5,9 +5,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use ringlite::local_cluster::free_addresses;
-use ringlite::wire::{Request, Response};
 use ringlite::{Client, ClientOptions, ColumnKind, Database, Node, ReadLevel, Value};
+use ringlite_node::local_cluster::free_addresses;
+use ringlite_protocol::{Request, Response};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, raw};
 use serde_json::value::RawValue;

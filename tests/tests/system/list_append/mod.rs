@@ -14,8 +14,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, ClientOptions, Value};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};
 

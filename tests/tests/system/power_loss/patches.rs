@@ -8,7 +8,7 @@ use std::path::Path;
 
 use fastrand::Rng;
 use ringlite::Value;
-use ringlite::wire::Role;
+use ringlite_protocol::Role;
 use ringlite_tests::disk::{Disk, Image, Position, Recording};
 use ringlite_tests::nodes::Nodes;
 use ringlite_tests::{process, scene};

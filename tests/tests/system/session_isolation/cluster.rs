@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Node, Position};
+use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::scene;
 use serde_json::{Value, json};

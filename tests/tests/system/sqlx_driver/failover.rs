@@ -46,7 +46,7 @@ fn embedded_and_remote_pools_keep_an_exact_count_while_leaders_are_killed() {
         nodes.nodes[0].address.clone(),
         directory.path().join("embedded"),
     );
-    let own = ringlite::local_cluster::free_addresses(1)
+    let own = ringlite_node::local_cluster::free_addresses(1)
         .unwrap()
         .remove(0);
     let embedded = format!("directory={}&listen={own}&join={first}", data.display());

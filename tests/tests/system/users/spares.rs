@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::wire::Role;
+use ringlite_protocol::Role;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::process;
 use serde_json::json;

@@ -21,12 +21,11 @@ const fn command(name: &'static str, arguments: &'static str, does: &'static str
 
 /// The start of a name stands for the first one here that has it.
 #[rustfmt::skip]
-pub(in crate::shell) const COMMANDS: [Command; 27] = [
+pub(in crate::shell) const COMMANDS: [Command; 26] = [
     command("backup", "FILE", "back up the database to a file"),
     command("cluster", "", "list the cluster's members"),
     command("databases", "", "list the databases with their sizes in bytes"),
     command("dump", "[PATTERN...]", "print the database, or matching tables, as SQL"),
-    command("format", "FORMAT", "an alias of .mode"),
     command("formulas", "escape|keep", "escape spreadsheet formulas in CSV and TSV"),
     command("headers", "on|off", "show or hide column names"),
     command("help", "[COMMAND]", "show this list, or help for one command"),

@@ -18,17 +18,16 @@ pub const DATA_DEFAULT: &str = "ringlite-data";
 const U16: u64 = u16::MAX as u64;
 const USIZE: u64 = usize::MAX as u64;
 
-/// Each entry is its help, then `"name" | "former name": "VALUE" = field, default "text";`. Only a
-/// field that does not hold its own default has `default`.
+/// Each entry is its help, then `"name": "VALUE" = field, default "text";`. Only a field that does
+/// not hold its own default has `default`.
 macro_rules! settings {
     ($([$section:literal] $(
         $(#[doc = $help:literal])+
-        $name:literal $(| $former:literal)?: $value:literal = $field:expr
+        $name:literal: $value:literal = $field:expr
         $(, default $default:expr)?;
     )+)+) => {
         &[$($(Setting {
             name: $name,
-            former_names: &[$($former)?],
             section: $section,
             value_name: $value,
             field: $field,
@@ -52,7 +51,7 @@ pub static SETTINGS: &[Setting] = settings! {
     ///
     /// Required with a wildcard address such as --listen 0.0.0.0:PORT, unless --cluster lists the
     /// node.
-    "advertise-address" | "address": "HOST:PORT" = Text(|it| &mut it.advertise_address),
+    "advertise-address": "HOST:PORT" = Text(|it| &mut it.advertise_address),
         default "the listen address";
     /// Additional address to listen on for HTTP only; the --listen port also serves HTTP
     "http": "HOST:PORT" = Text(|it| &mut it.http);
@@ -178,19 +177,19 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Maximum run time of a statement; 0 for no limit
     ///
     /// A write may run longer while it makes progress.
-    "statement-timeout" | "statement-time": "TIME" = Time(|it| &mut it.shard.limits.statement_time);
+    "statement-timeout": "TIME" = Time(|it| &mut it.shard.limits.statement_time);
     /// Log statements that run longer than this; 0 disables the slow query log
     "slow-statement": "TIME" = Time(|it| &mut it.shard.limits.slow_time);
     /// Maximum time that a write waits for the database's write lock
-    "busy-timeout" | "write-wait": "TIME" = Time(|it| &mut it.shard.write_wait);
+    "busy-timeout": "TIME" = Time(|it| &mut it.shard.write_wait);
     /// Roll back a write transaction that is idle for this long while other writers wait
-    "idle-transaction-timeout" | "idle-time": "TIME" = Time(|it| &mut it.shard.idle_time);
+    "idle-transaction-timeout": "TIME" = Time(|it| &mut it.shard.idle_time);
     /// Maximum time that a read transaction may block a checkpoint
     ///
     /// Applies once the WAL has reached --wal-size; at four times that size, such reads are aborted
     /// sooner. Also the maximum time that a client may take to receive each MiB of a response or
     /// backup.
-    "read-timeout" | "read-time": "TIME" = Time(|it| &mut it.shard.read_time);
+    "read-timeout": "TIME" = Time(|it| &mut it.shard.read_time);
 
     ["Memory, log and snapshots"]
     /// Size the WAL, the caches, the request budget and SQLite's heap to fit into this much memory
@@ -310,6 +309,6 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Also accept and open plaintext connections, to enable TLS in a running cluster
     "tls-allow-plain": "BOOL" = Switch(|it, on| it.tls_allow_plain = on);
     /// Require clients to present a certificate signed by the CA in --tls-ca (mutual TLS)
-    "tls-require-client-cert" | "tls-ask-clients": "BOOL" =
+    "tls-require-client-cert": "BOOL" =
         Switch(|it, on| it.tls_require_client_cert = on);
 };

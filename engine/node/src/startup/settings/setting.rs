@@ -1,4 +1,4 @@
-//! One setting: its names, its help, and how a value is parsed and stored.
+//! One setting: its name, its help, and how a value is parsed and stored.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -46,8 +46,6 @@ pub(super) enum Field {
 pub struct Setting {
     /// The name of its option, without the leading dashes.
     pub name: &'static str,
-    /// Released names that are still accepted.
-    pub former_names: &'static [&'static str],
     /// Its heading in the help text.
     pub section: &'static str,
     /// The placeholder for its value, such as `SIZE`.
@@ -59,20 +57,10 @@ pub struct Setting {
     pub(super) default: Option<&'static str>,
 }
 
-fn variable_of(name: &str) -> String {
-    format!("RINGLITE_{}", name.to_uppercase().replace('-', "_"))
-}
-
 impl Setting {
     /// The name of its environment variable.
     pub fn variable(&self) -> String {
-        variable_of(self.name)
-    }
-
-    /// The current and former names of its environment variable.
-    pub fn variables(&self) -> impl Iterator<Item = String> {
-        let names = std::iter::once(self.name).chain(self.former_names.iter().copied());
-        names.map(variable_of)
+        format!("RINGLITE_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
     /// The paragraphs of its help. The first one is a summary.

@@ -34,26 +34,30 @@ const ONLY_FOR_SERVE: [&str; 7] = [
 /// A byte offset in the configuration file, and the problem there.
 type FileError = (usize, String);
 
-/// Looks a setting up by its name or a former one, with `-` or `_` between the words.
+/// Looks a setting up by its name, with `-` or `_` between the words.
 ///
 /// # Errors
 /// A message that names the most similar setting.
 pub fn find(name: &str) -> Result<&'static Setting, String> {
     let wanted = name.replace('_', "-");
-    let mut all = SETTINGS.iter();
-    let found = all.find(|it| it.name == wanted || it.former_names.contains(&wanted.as_str()));
-    found.ok_or_else(|| {
-        let wanted = wanted.to_lowercase();
-        let wanted = wanted.trim_start_matches("ringlite-").trim_matches('-');
-        let similarity = |name: &str| strsim::jaro_winkler(name, wanted);
-        let names = SETTINGS.iter().map(|setting| setting.name);
-        let closest = names.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    SETTINGS.iter().find(|it| it.name == wanted).ok_or_else(|| {
         format!(
             "there is no setting {name:?}: the closest is {:?}, and `ringlite serve --help` lists \
              all",
-            closest.unwrap_or_default()
+            closest(name).name
         )
     })
+}
+
+/// The setting that is most similar to an option, a key or a variable.
+pub(super) fn closest(name: &str) -> &'static Setting {
+    let wanted = name.replace('_', "-").to_lowercase();
+    let wanted = wanted.trim_start_matches("ringlite-").trim_matches('-');
+    let similarity = |setting: &Setting| strsim::jaro_winkler(setting.name, wanted);
+    let closest = SETTINGS
+        .iter()
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    closest.expect("there are settings")
 }
 
 impl NodeSettings {
@@ -70,8 +74,7 @@ impl NodeSettings {
         self.store(setting, name, value.as_ref()).map_err(invalid)
     }
 
-    /// Applies the variables of `wanted` that `lookup` finds. Other variables are never read:
-    /// Kubernetes defines some for each service.
+    /// Applies the variables of `wanted` that `lookup` finds.
     pub fn load_variables(
         &mut self,
         wanted: impl IntoIterator<Item = &'static Setting>,
@@ -90,17 +93,14 @@ impl NodeSettings {
         setting: &Setting,
         lookup: impl Fn(&str) -> Option<OsString>,
     ) -> Parsed<()> {
-        let mut found = (setting.variables()).filter_map(|name| Some((lookup(&name)?, name)));
-        match (found.next(), found.next()) {
-            (None, _) => Ok(()),
-            (Some((_, name)), Some((_, former))) => Err(format!(
-                "{former} is the former name of {name}: set only one"
-            )),
+        let name = setting.variable();
+        match lookup(&name) {
+            None => Ok(()),
             // A template with a missing value must not start a node without TLS, or a new cluster.
-            (Some((value, name)), None) if value.as_encoded_bytes().trim_ascii().is_empty() => {
+            Some(value) if value.as_encoded_bytes().trim_ascii().is_empty() => {
                 Err(format!("{name} is empty: give it a value, or unset it"))
             }
-            (Some((value, name)), None) => {
+            Some(value) => {
                 setting.clear(self);
                 self.store(setting, &name, &value)
             }

@@ -57,14 +57,12 @@ fn every_setting_has_its_own_effect_and_the_same_from_each_source() {
     for setting in SETTINGS {
         let value = example(setting);
         let effect = from_variables(&[(&setting.variable(), value)]).unwrap();
-        for name in setting.former_names.iter().chain([&setting.name]) {
-            for key in [(*name).to_owned(), name.replace('-', "_")] {
-                assert_eq!(from_file(format!("{key} = {value:?}")).unwrap(), effect);
-                let mut settings = defaults();
-                match settings.set(&key, value) {
-                    Ok(()) => assert_eq!(format!("{settings:?}"), effect),
-                    Err(error) => assert!(error.to_string().contains("only to"), "{error}"),
-                }
+        for key in [setting.name.to_owned(), setting.name.replace('-', "_")] {
+            assert_eq!(from_file(format!("{key} = {value:?}")).unwrap(), effect);
+            let mut settings = defaults();
+            match settings.set(&key, value) {
+                Ok(()) => assert_eq!(format!("{settings:?}"), effect),
+                Err(error) => assert!(error.to_string().contains("only to"), "{error}"),
             }
         }
         assert!(effects.insert(effect), "{}", setting.name);
@@ -101,26 +99,6 @@ fn no_variable_is_ignored() {
     for (name, blank) in [("RINGLITE_TLS_CA", ""), ("RINGLITE_JOIN", " ")] {
         let error = from_variables(&[(name, blank)]).unwrap_err();
         assert!(error.contains(&format!("{name} is empty")), "{error}");
-    }
-    let current = ("RINGLITE_TLS_REQUIRE_CLIENT_CERT", "true");
-    let former = ("RINGLITE_TLS_ASK_CLIENTS", "true");
-    assert_eq!(from_variables(&[former]), from_variables(&[current]));
-    let both = from_variables(&[former, current]).unwrap_err();
-    assert!(both.contains("set only one"), "{both}");
-}
-
-#[test]
-fn no_variable_collides_with_one_that_has_another_purpose() {
-    for variable in SETTINGS.iter().flat_map(|setting| setting.variables()) {
-        // Kubernetes defines these for a service whose name starts with `ringlite`.
-        for suffix in ["_PORT", "_SERVICE_HOST", "_TCP", "_UDP", "_PROTO", "_ADDR"] {
-            assert!(!variable.ends_with(suffix), "{variable}");
-        }
-        assert!(!variable.contains("_SERVICE_PORT_"), "{variable}");
-        let name = variable.strip_prefix("RINGLITE_").unwrap();
-        let taken = "CONFIG LOG USER PASSWORD PASSWORD_FILE OPTIONS MODULE MUTATION WRITE_PAGES";
-        assert!(!taken.split(' ').any(|it| it == name), "{variable}");
-        assert!(!name.starts_with("TEST_"), "{variable}");
     }
 }
 
@@ -221,7 +199,7 @@ fn an_error_in_a_file_names_the_line_and_the_remedy() {
         ("[cluster]\nid = 1", "top-level keys"),
         ("tls.ca = \"ca.pem\"", "top-level keys"),
         ("busy-timeout = \"2s\"", "only once"),
-        ("write_wait = \"2s\"", "already set in line 2"),
+        ("busy_timeout = \"2s\"", "already set in line 2"),
         ("data = \"~/data\"", "write the full path"),
         ("vacuum-into = true", "takes a path"),
         ("log-format = \"xml\"", "one of text, json"),

@@ -32,7 +32,7 @@ fn each_kind_keeps_its_number_and_name() {
 }
 
 #[test]
-fn each_new_error_has_its_kind_and_code() {
+fn an_error_has_its_kind_and_code() {
     for (error, kind, code) in [
         (Error::ResultLost, ErrorKind::ResultLost, 10756),
         (Error::LeaderRequired, ErrorKind::LeaderRequired, 21),

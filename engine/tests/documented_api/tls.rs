@@ -31,7 +31,7 @@ fn clients_connect_with_tls() {
         .listen("127.0.0.1:0")
         .tls(files.clone())
         .tls_allow_plain(false)
-        .tls_ask_clients(true)
+        .tls_require_client_cert(true)
         .start()
         .unwrap();
     let address = node.listens_at().unwrap().to_string();
@@ -50,11 +50,4 @@ fn clients_connect_with_tls() {
         }
         other => panic!("{:?}", other.err()),
     }
-}
-
-#[test]
-fn a_rejection_has_an_address_and_a_reason() {
-    let (address, reason) = ("a:1".to_owned(), "unknown user".to_owned());
-    let error = ClientError::Refused { address, reason };
-    assert!(error.to_string().contains("unknown user"));
 }

@@ -11,8 +11,7 @@ use ringlite::{
     Changes, InvalidCursor, Position, ReadLevel, Value,
 };
 
-use super::LONG;
-use crate::{directory, start};
+use crate::{LONG, directory, start};
 
 #[test]
 fn a_position_orders_reads_and_watches() {

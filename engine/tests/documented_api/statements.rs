@@ -7,7 +7,7 @@ use ringlite::replica::request::Executed;
 use ringlite::rusqlite::{ToSql, named_params, params};
 use ringlite::{
     Database, Error, Given, InterruptHandle, Node, OpenTransaction, Params, Prepared, ReadLevel,
-    Result, Row, StatementKind, StatementText, Statements, Tx, Value,
+    Result, Row, Statements, Tx, Value,
 };
 use serde::Deserialize;
 
@@ -154,39 +154,14 @@ fn parameters_have_the_forms_of_rusqlite() {
 }
 
 #[test]
-fn statement_texts_are_classified_without_a_node() {
-    let text = StatementText::new("INSERT INTO t VALUES (?, :name) RETURNING id").unwrap();
-    assert!(text.sql().starts_with("INSERT") && text.has_returning());
-    assert_eq!(text.parameters(), [None, Some(":name".to_owned())]);
-    assert_eq!(text.clone(), text);
-    let script = "SELECT 1; INSERT INTO t VALUES (1); DELETE FROM t; COMMIT; ROLLBACK; VACUUM";
-    let kinds = StatementText::all(script).map(|text| text.unwrap().kind());
-    assert!(kinds.eq([
-        StatementKind::Select,
-        StatementKind::Insert,
-        StatementKind::Change,
-        StatementKind::Commit,
-        StatementKind::Rollback,
-        StatementKind::Other,
-    ]));
-}
-
-#[test]
-fn error_constructors_give_the_code_and_whether_to_retry() {
-    use ringlite::rusqlite::ffi::{
-        SQLITE_ABORT_ROLLBACK, SQLITE_BUSY, SQLITE_INTERRUPT, SQLITE_TOOBIG,
-    };
-    for (error, code, is_retryable) in [
-        (Error::interrupted(), SQLITE_INTERRUPT, false),
-        (Error::stopped_by_operator(), SQLITE_INTERRUPT, false),
-        (Error::write_lock_held(), SQLITE_BUSY, true),
-        (Error::returned_too_much(), SQLITE_TOOBIG, false),
-        (Error::result_too_large(), SQLITE_BUSY, false),
-        (Error::snapshot_too_old(), SQLITE_ABORT_ROLLBACK, true),
-    ] {
-        assert_eq!(error.code(), code, "{error}");
-        assert_eq!(error.is_retryable(), is_retryable, "{error}");
-        assert_eq!(error.is_interrupt(), code == SQLITE_INTERRUPT, "{error}");
-        assert!(!error.is_constraint_violation(), "{error}");
-    }
+fn a_handle_takes_every_form_of_parameters_and_scripts() {
+    with_table(|database| {
+        let values: Vec<Value> = ringlite::params![1, "Ada"];
+        database.execute(INSERT, values).unwrap();
+        let named = named_params! { ":id": 1 }.into_given().unwrap();
+        let rows = database.query("SELECT name FROM t WHERE id = :id", named);
+        assert_eq!(rows.unwrap().first().unwrap().get(0), Ok("Ada".to_owned()));
+        database.execute("DELETE FROM t; VACUUM", ()).unwrap();
+        assert!(database.query(SELECT, [1]).unwrap().is_empty());
+    });
 }

@@ -169,6 +169,15 @@ fn a_weak_read_gets_the_counts_of_its_session_through_a_view() {
 }
 
 #[test]
+fn a_session_with_an_attached_database_can_check_its_integrity() {
+    let cluster = Cluster::start(1);
+    cluster.nodes[0].database("other").unwrap();
+    let database = cluster.handle(0).with_attached(&["other"]);
+    let checked = database.query_as("PRAGMA integrity_check", ());
+    assert_eq!(checked, Ok(vec!["ok".to_owned()]));
+}
+
+#[test]
 fn the_shell_keeps_its_rowid_at_the_next_leader() {
     let cluster = Cluster::start(3);
     cluster.elect(0);

@@ -36,11 +36,10 @@ const REPORTED_LINES_MAX: usize = 40;
 /// How often a seed runs if unplanned elections interrupt it.
 const ATTEMPTS_MAX: usize = 5;
 
-/// These seeds have different topics. The last two check integrity with an attached database, and
-/// `query_only` with capture.
+/// These seeds have different topics. The last has `query_only` with capture.
 #[test]
 fn a_few_seeds_respond_as_sqlite_does() {
-    run_seeds("9,11,12,18,24,27,38,49,55,244657830523,1055065836118");
+    run_seeds("9,11,12,18,24,27,38,49,55,1055065836118");
 }
 
 #[test]

@@ -19,7 +19,8 @@ use super::statements::{Generator, Statement};
 const SCHEMA: &str = include_str!("schema.sql");
 /// That of the database which sessions attach.
 const OTHER_SCHEMA: &str = "DROP TABLE IF EXISTS shared; CREATE TABLE shared (id UNIQUE, name)";
-const FINAL_QUERIES: [&str; 8] = [
+const FINAL_QUERIES: [&str; 9] = [
+    "PRAGMA integrity_check",
     "SELECT * FROM items",
     "SELECT * FROM towns, tags",
     "SELECT * FROM log",
@@ -27,8 +28,7 @@ const FINAL_QUERIES: [&str; 8] = [
     "SELECT * FROM notes",
     "SELECT * FROM orders",
     "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB '*ringlite*' ORDER BY name",
-    // A full-text index may have written its buffer at other times, and so has other segments.
-    "SELECT * FROM sqlite_stat1 WHERE tbl NOT GLOB '*_*' ORDER BY tbl, idx",
+    "SELECT * FROM sqlite_stat1 WHERE tbl NOT GLOB '*ringlite*' ORDER BY tbl, idx",
 ];
 
 /// The error describes a difference from the model.

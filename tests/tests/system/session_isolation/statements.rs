@@ -97,6 +97,11 @@ impl Generator {
         let mut topics = Vec::from_iter(TEMPLATES.split("\n\n").skip(1));
         random.shuffle(&mut topics[1..]);
         topics.truncate(1 + [1, 1, 2, 2, 3, 5][random.usize(..6)]);
+        // In SQLite, counters change when a full-text index writes its buffer. Ringlite's `ANALYZE`
+        // makes it do so earlier, and keeps them.
+        if topics.iter().any(|it| it.contains(" MATCH ")) {
+            topics.retain(|it| !it.starts_with("-- Statistics"));
+        }
         let templates = topics.into_iter().flat_map(templates_of).collect();
         Self { random, templates }
     }

@@ -109,7 +109,6 @@ SELECT rowid, * FROM words WHERE words MATCH {w}
 INSERT INTO words (word) VALUES ({w});; ANALYZE towns;; INSERT INTO words (word) VALUES ({w})
 CREATE TABLE looping (a, b AS (c), c AS (b))
 SELECT a FROM looping
-PRAGMA integrity_check(words)
 
 -- Statistics
 UPDATE tickets SET tenant = max(id - 1, 1), owner = 1;; ANALYZE tickets

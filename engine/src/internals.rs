@@ -68,11 +68,13 @@ pub fn discovery_source(text: &str) {
 /// Reads a configuration file and a PEM file.
 #[cfg(feature = "fuzzing")]
 pub fn configuration(bytes: &[u8]) {
-    assert!(ringlite_runtime::tls::normalise_pem(bytes).is_ascii());
-    let bytes = &ringlite_runtime::typed_input::to_utf8(bytes.to_vec())[..];
+    let Ok(text) = ringlite_runtime::text_file::decode(bytes) else {
+        return;
+    };
+    drop(ringlite_runtime::tls::normalise_pem(&text));
     let root = std::path::Path::new("/");
-    if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(bytes, root) {
-        assert!(offset <= bytes.len());
+    if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(&text, root) {
+        assert!(offset <= text.len());
     }
 }
 

@@ -16,7 +16,7 @@ use tempfile::TempPath;
 
 use super::progress::Progress;
 use super::script_file;
-use super::text_file::TextFile;
+use ringlite_runtime::text_file::TextFile;
 
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;

@@ -29,7 +29,6 @@ mod secrets;
 mod serve;
 pub(crate) mod shell;
 mod status;
-mod text_file;
 mod tls;
 mod user;
 mod watch;

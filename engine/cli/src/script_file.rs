@@ -1,4 +1,4 @@
-//! Opens a SQL script that may be in UTF-8 or UTF-16.
+//! Opens a SQL script file.
 
 use std::io::{self, Read};
 
@@ -7,9 +7,8 @@ use ringlite_syntax::script_file::ScriptFile;
 #[cfg(feature = "fuzzing")]
 pub(super) use ringlite_syntax::script_file::assert_pieces_do_not_matter;
 
-use super::text_file::TextFile;
+use ringlite_runtime::text_file::TextFile;
 
-/// Detects the encoding from the first bytes.
 pub(super) fn open<R: Read>(input: R) -> io::Result<ScriptFile<TextFile<R>>> {
     Ok(ScriptFile::new(
         TextFile::new(input, None)?,

@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
-use ringlite_runtime::typed_input::read_text;
+use ringlite_runtime::text_file::decode;
+use ringlite_runtime::typed_input::read_file;
 use ringlite_users::as_typed;
 
 use super::FatalError;
@@ -15,7 +16,11 @@ const TOKEN_BYTES: usize = 32;
 /// The password in a file, for a login. It keeps the extra bytes that earlier versions stored as
 /// part of a password. The node also tries it without them.
 pub(super) fn read(path: &Path) -> Result<String, FatalError> {
-    let text = read_text(path, 1).map_err(|error| match path.symlink_metadata() {
+    let text = read_file(path, 1).and_then(|bytes| {
+        let mark = "\u{feff}".repeat(bytes.starts_with("\u{feff}".as_bytes()).into());
+        Ok(mark + &decode(&bytes)?)
+    });
+    let text = text.map_err(|error| match path.symlink_metadata() {
         Ok(_) => format!("cannot read the password from {}: {error}", path.display()),
         // The path may be the password.
         Err(_) => format!(

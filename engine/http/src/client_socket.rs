@@ -1,6 +1,6 @@
 //! The server side of a connection: timeouts, client disconnects, moving, and closing gracefully.
 
-use std::cell::{Ref, RefCell};
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io::{Error, ErrorKind, Result};
 use std::os::fd::AsFd as _;
@@ -121,53 +121,6 @@ impl ClientSocket {
             unread: state.recorded,
             probe_bytes: state.probe_bytes,
         })
-    }
-
-    /// What has been received and not served. This and the next three methods are for the time
-    /// before hyper reads from the socket.
-    pub(super) fn unread(&self) -> Ref<'_, [u8]> {
-        Ref::map(self.0.borrow(), |state| &state.unread[..])
-    }
-
-    /// Adds to the unread bytes. Returns false at the end of the input.
-    pub(super) fn poll_receive(&self, context: &mut Context<'_>) -> Poll<Result<bool>> {
-        let State { io, unread, .. } = &mut *self.0.borrow_mut();
-        let before = unread.len();
-        ready!(io.poll_receive(context, usize::MAX, |it| unread.extend_from_slice(it)))?;
-        Poll::Ready(Ok(unread.len() > before))
-    }
-
-    /// Sends the response to the request that the first `request_bytes` unread bytes contain.
-    pub(super) async fn respond(
-        mut self: &Self,
-        request_bytes: usize,
-        mut response: &[u8],
-    ) -> Result<()> {
-        while !response.is_empty() {
-            match poll_fn(|context| Pin::new(&mut self).poll_write(context, response)).await? {
-                0 => return Err(ErrorKind::WriteZero.into()),
-                sent => response = &response[sent..],
-            }
-        }
-        poll_fn(|context| Pin::new(&mut self).poll_flush(context)).await?;
-        let state = &mut *self.0.borrow_mut();
-        state.unread.drain(..request_bytes);
-        if state.unread.is_empty() {
-            state.unread.shrink_to(IDLE_BUFFER_BYTES);
-        }
-        state.phase = Phase::Head(Instant::now());
-        Ok(())
-    }
-
-    /// Flushes the probes of [`client_gone`](Self::client_gone). Returns only if that fails.
-    pub(super) async fn flush_probes(mut self: &Self) -> Error {
-        poll_fn(
-            |context| match ready!(Pin::new(&mut self).poll_flush(context)) {
-                Ok(()) => Poll::Pending,
-                Err(error) => Poll::Ready(error),
-            },
-        )
-        .await
     }
 
     /// hyper has parsed the head of a request. Returns the size of the whole request, which like

@@ -1,16 +1,14 @@
 //! Serves a client connection on one executor, until it closes or has to move to another.
 //!
-//! A shard serves [ordinary] requests itself. At the first other one, hyper takes over until the
-//! connection moves. hyper's state cannot move. So the socket records each request until its
-//! executor is known, and the next executor parses it again.
+//! hyper's state cannot move. So the socket records each request until its executor is known, and
+//! the next executor parses it again.
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
 use std::io::{self, ErrorKind};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use futures_lite::future::yield_now;
@@ -26,7 +24,6 @@ use ringlite_sql::memory::{self, Charge, Exhausted};
 
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;
-use super::ordinary::{self, Unparsed};
 use super::placement::{self, Arrival, Client, Executor, MovedConnection};
 use super::relay::Forwardable;
 use super::request_body::{RequestBody, UNCOPIED_BYTES_MAX};
@@ -38,8 +35,6 @@ use super::{Http, Shared, changes, origins, routes};
 
 /// The maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// A request that takes longer to arrive is left to hyper, whose path has the timeouts for bodies.
-const ORDINARY_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Serves a connection in a task of this executor.
 pub(super) fn spawn(http: &Rc<Http>, socket: ClientSocket, client: Client) {
@@ -128,78 +123,6 @@ struct Sender {
 impl Connection<'_> {
     /// Serves requests. Returns the executor on which the connection continues, if it does.
     async fn run(&self, open: &Registration) -> io::Result<Option<Executor>> {
-        if self.http.executor != Executor::Thread {
-            self.run_ordinary(open).await?;
-        }
-        self.run_hyper(open).await
-    }
-
-    /// Serves requests until hyper has to take over. The socket then still has the current one.
-    async fn run_ordinary(&self, open: &Registration) -> io::Result<()> {
-        let (http, socket) = (self.http, self.socket);
-        let mut stops = pin!(http.shutdown.stops(open, || false));
-        while let Some((mut request, bytes)) = self.next_ordinary(stops.as_mut()).await? {
-            if self.has_responded.get() {
-                yield_now().await;
-            }
-            let password = Password::of(http, &request.parts);
-            if self.executor_for(&request.parts, Some(bytes as u64), &password) != http.executor {
-                break;
-            }
-            let sender = self.begin(&mut request.parts);
-            let served = pin!(async {
-                let admitted = admission::admit(http, self.caller, &request.parts, password);
-                Ok(match admitted.await {
-                    Ok(ref context) => routes::serve_whole(http, context, &mut request).await,
-                    Err(rejection) => rejection,
-                })
-            });
-            let flushes = async { Err(socket.flush_probes().await) };
-            let mut response = served.or(self.client_gone()).or(flushes).await?;
-            if !ordinary::can_encode(&response) {
-                self.response.replace(Some(response));
-                break;
-            }
-            self.finish(sender, &mut response);
-            let encoded = ordinary::encode(&mut response).await?;
-            socket.respond(bytes, &encoded).await?;
-            self.has_responded.set(true);
-        }
-        Ok(())
-    }
-
-    /// Waits for a request and returns it with its size; `None` if hyper has to take over.
-    async fn next_ordinary(
-        &self,
-        mut stops: Pin<&mut impl Future<Output = ()>>,
-    ) -> io::Result<Option<(Forwardable, usize)>> {
-        let mut deadline = None;
-        poll_fn(|context| {
-            loop {
-                if !self.socket.unread().is_empty() {
-                    match ordinary::parse(&self.socket.unread()) {
-                        Err(Unparsed::Incomplete) => {}
-                        parsed => return Poll::Ready(Ok(parsed.ok())),
-                    }
-                    deadline.get_or_insert_with(|| executor::sleep(ORDINARY_TIME_MAX));
-                }
-                match self.socket.poll_receive(context)? {
-                    Poll::Ready(true) => {}
-                    Poll::Ready(false) => return Poll::Ready(Ok(None)),
-                    Poll::Pending => break,
-                }
-            }
-            self.has_responded.set(false);
-            let is_late = (deadline.as_mut()).is_some_and(|it| it.poll(context).is_ready());
-            match is_late || stops.as_mut().poll(context).is_ready() {
-                true => Poll::Ready(Ok(None)),
-                false => self.socket.poll_head_timeout(context).map(Err),
-            }
-        })
-        .await
-    }
-
-    async fn run_hyper(&self, open: &Registration) -> io::Result<Option<Executor>> {
         let service = service_fn(|request| self.serve_request(request));
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX).half_close(true);

@@ -13,7 +13,6 @@
 // | `time_budget.rs`, `pacer.rs` | yielding to its other tasks |
 // | `connection.rs` | serving a connection on one executor |
 // | `single_request.rs` | connections without a certificate, or beyond the limit |
-// | `ordinary.rs` | parsing ordinary requests without hyper |
 // | `link_service.rs`, `detached.rs` | serving a request from a follower's link |
 // | `admission.rs` | authentication; the headers of all responses |
 // | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
@@ -73,7 +72,6 @@ mod merging;
 mod metrics;
 mod openapi;
 mod operations;
-mod ordinary;
 mod origins;
 mod pacer;
 mod parameters;
@@ -259,7 +257,6 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
     hrana::parse_anything(bytes);
-    ordinary::comparison::compare_with_hyper(bytes);
     drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));

@@ -41,9 +41,9 @@ from ._errors import (
     Warning,
 )
 from ._functions import Aggregate, Collation, Function
+from ._native import complete_statement
 from ._node import Node
 from ._row import Row
-from ._sql_text import complete_statement
 from ._types import (
     BINARY,
     DATETIME,

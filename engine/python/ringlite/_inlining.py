@@ -6,7 +6,7 @@ of distributions that raise the limit.
 
 from collections.abc import Iterator, Mapping
 
-from ._sql_text import significant_tokens
+from ._native import tokens
 from ._types import Parameters, values_for
 
 _PARAMETERS_MAX = 32766
@@ -45,9 +45,10 @@ def _placeholders(sql: str) -> Iterator[tuple[int | None, bool]]:
     """
     # For each open parenthesis, whether it is within such a list of terms.
     in_terms, previous = [False], ""
-    for at, token in significant_tokens(sql):
+    for at, text in tokens(sql):
+        token = text.upper()
         starts_term = in_terms[-1] and previous in ("BY", ",", "(", "+", "-")
-        if token[0] in ":@$#" or (token == "?" and sql[at + 1 : at + 2].isdigit()):
+        if token[0] in "?:@$#" and token != "?":
             yield None, starts_term
         elif token == "?":
             yield at, starts_term

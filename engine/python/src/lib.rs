@@ -13,6 +13,8 @@ mod functions;
 mod log;
 mod node;
 mod session;
+#[allow(unsafe_code)]
+mod sql_text;
 mod values;
 
 /// The native part of Ringlite.
@@ -31,4 +33,6 @@ mod _native {
     use crate::node::{Node, free_addresses};
     #[pymodule_export]
     use crate::session::{Session, Statement};
+    #[pymodule_export]
+    use crate::sql_text::{complete_statement, tokens};
 }

@@ -22,6 +22,7 @@ pub mod printable;
 pub mod set_aside;
 pub mod slow_commits;
 pub mod stages;
+pub mod text_file;
 pub mod tls;
 pub mod transport;
 pub mod typed_input;

@@ -23,30 +23,9 @@ pub fn read_file(path: &Path, mib_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Converts UTF-16 to UTF-8, and keeps a byte order mark only if it was in UTF-8. Returns anything
-/// else unchanged.
-pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => u16::from_be_bytes,
-        _ => return bytes,
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    match text {
-        // NULs are a sign of UTF-32.
-        Ok(text) if rest.is_empty() && !text.contains('\0') => {
-            text.trim_start_matches('\u{feff}').into()
-        }
-        _ => bytes,
-    }
-}
-
-/// Reads a text file in UTF-8 or UTF-16.
+/// Reads a text file of at most `mib_max` MiB.
 pub fn read_text(path: &Path, mib_max: u64) -> io::Result<String> {
-    let text = String::from_utf8(to_utf8(read_file(path, mib_max)?)).ok();
-    let text = text.filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| io::Error::other("it is not valid UTF-8: save it with that encoding"))
+    crate::text_file::decode(&read_file(path, mib_max)?)
 }
 
 /// Rejects a path with `~` or a variable that no shell has expanded, unless the file or directory
@@ -114,8 +93,6 @@ fn has_capital_m(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
@@ -149,23 +126,6 @@ mod tests {
         }
         for name in ["share$", "a~", "$1", "50%", "%20a%20"] {
             assert_eq!(check_path(&directory.path().join(name)), Ok(None));
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-            ..ProptestConfig::default()
-        })]
-
-        #[test]
-        fn utf16_is_converted_with_and_without_a_mark(text in "[ -~]\\PC*", has_mark: bool) {
-            let marked = format!("{}{text}", if has_mark { "\u{feff}" } else { "" });
-            for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-                let bytes = marked.encode_utf16().flat_map(unit).collect();
-                prop_assert_eq!(to_utf8(bytes), text.as_bytes());
-            }
-            prop_assert_eq!(to_utf8(marked.clone().into()), marked.as_bytes());
         }
     }
 }

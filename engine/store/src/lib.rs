@@ -32,13 +32,13 @@ pub use store::Store;
 /// If a parser panics, or a location differs from the result of parsing its text.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn fuzz(bytes: &[u8]) {
-    let text = text_file::decode(bytes);
+    let text = String::from_utf8_lossy(bytes).into_owned();
     for text in [text.clone(), format!("s3://bucket{text}")] {
         if let Ok(location) = text.parse::<Location>() {
             assert_eq!(location.to_string().parse().ok(), Some(location));
         }
     }
-    let _ = s3::profile::Profile::parse(&text, "default").keys();
+    let _ = s3::profile::Profile::parse(&text, "default").map(|it| it.keys());
     let _ = key_file::Keys::parse("".as_ref(), &text);
     let _ = s3::xml::error(bytes);
     let _ = s3::xml::listing(bytes);

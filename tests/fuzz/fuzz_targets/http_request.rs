@@ -1,4 +1,4 @@
-//! The parsers of HTTP requests: ordinary heads, the parameters of a URL, and statements in JSON.
+//! The parsers of HTTP requests: their framing, the parameters of a URL, and statements in JSON.
 
 #![no_main]
 

@@ -1,6 +1,7 @@
 //! Converts common date formats to ISO 8601, which sorts correctly and which SQLite understands.
 
-use time::{Date, Duration, Month};
+use jiff::SignedDuration;
+use jiff::civil::{Date, Time, datetime};
 
 const MONTHS: [&str; 12] = [
     "january",
@@ -109,8 +110,7 @@ impl<'a> Written<'a> {
         let short = |year| year + if year < FIRST_SHORT_YEAR { 2000 } else { 1900 };
         let year = digits(year, 4..=4).or_else(|| digits(year, 2..=2).map(short))?;
         let month = month_named(month).or_else(|| digits(month, 1..=2))?;
-        let month = Month::try_from(month as u8).ok()?;
-        let date = Date::from_calendar_date(year.into(), month, digits(day, 1..=2)? as u8);
+        let date = Date::new(year as i16, month as i8, digits(day, 1..=2)? as i8);
         Some(format!("{}{}", date.ok()?, self.time))
     }
 }
@@ -121,14 +121,13 @@ pub(super) fn of_serial(days: f64) -> Option<String> {
     if !(10_000.0..2_958_465.0).contains(&days) {
         return None;
     }
-    let start = Date::from_calendar_date(1899, Month::December, 30)
-        .ok()?
-        .midnight();
-    let moment = start + Duration::seconds((days * 86_400.0).round() as i64);
-    let (hour, minute, second) = moment.as_hms();
-    Some(match (hour, minute, second) {
-        (0, 0, 0) => moment.date().to_string(),
-        _ => format!("{} {hour:02}:{minute:02}:{second:02}", moment.date()),
+    let since_start = SignedDuration::from_secs((days * 86_400.0).round() as i64);
+    let moment = datetime(1899, 12, 30, 0, 0, 0, 0)
+        .checked_add(since_start)
+        .ok()?;
+    Some(match moment.time() {
+        Time::MIN => moment.date().to_string(),
+        time => format!("{} {time}", moment.date()),
     })
 }
 

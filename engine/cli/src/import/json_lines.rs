@@ -194,7 +194,7 @@ fn each_object(
             }
             _ if line <= options.skip || options.omits(line) || bytes.trim_ascii().is_empty() => {}
             _ => {
-                let text = std::str::from_utf8(&bytes).map_err(|_| not_utf8(line, &bytes, &[]))?;
+                let text = std::str::from_utf8(&bytes).map_err(|_| not_utf8(line))?;
                 let Members(mut members) =
                     serde_json::from_str(text.trim_end()).map_err(|error| {
                         let rest = text.get(error.column().saturating_sub(1)..).unwrap_or(text);

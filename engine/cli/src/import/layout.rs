@@ -8,7 +8,7 @@ use super::records::{Dialect, Fault, Record, Records};
 use super::source::{Reading, Source};
 use super::target::Target;
 use super::{ImportError, Result};
-use crate::text_file::TextFile;
+use ringlite_runtime::text_file::TextFile;
 
 /// Of those that fit a file equally well, the last one is least likely a part of a text.
 const SEPARATORS: [u8; 4] = *b",|;\t";

@@ -47,7 +47,7 @@ const ROW_BYTES_MAX: usize = 130 << 20;
 
 /// Import CSV, TSV or JSON Lines into a table, in one transaction by default
 ///
-/// The separator, Unicode encoding, header and column types are detected automatically. If the file
+/// The separator, header and column types are detected automatically. If the file
 /// is ambiguous, nothing is written, and the error names the option that resolves it. The table is
 /// created if it does not exist.
 #[derive(Clone, Debug, clap::Args)]

@@ -219,10 +219,7 @@ impl<R: BufRead> Records<R> {
         let Some(Partial { bytes, fields, .. }) = self.next(text.into_bytes(), fields)? else {
             return Ok(false);
         };
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let following = self.input.fill_buf().unwrap_or_default();
-            Fault::Other(not_utf8(line, error.as_bytes(), following))
-        })?;
+        let text = String::from_utf8(bytes).map_err(|_| Fault::Other(not_utf8(line)))?;
         *record = Record { line, text, fields };
         Ok(true)
     }

@@ -8,10 +8,10 @@ use std::time::SystemTime;
 
 use encoding_rs::Encoding;
 
-use super::{ImportError, Result, shown};
+use super::{ImportError, Result};
 use crate::progress::Progress;
 use crate::shell::Stop;
-use crate::text_file::TextFile;
+use ringlite_runtime::text_file::TextFile;
 
 /// A file, or a copy of what has come through a pipe.
 pub(super) struct Source {
@@ -111,26 +111,11 @@ pub(super) fn changed() -> ImportError {
     ImportError::File("it was modified while being read: import a copy that is not in use".into())
 }
 
-/// The refusal of a line that is no UTF-8, with the encoding that it and what follows look like.
-pub(super) fn not_utf8(line: u64, bytes: &[u8], following: &[u8]) -> ImportError {
-    let mut detector = chardetng::EncodingDetector::new(chardetng::Iso2022JpDetection::Deny);
-    detector.feed(bytes, false);
-    detector.feed(b"\n", false);
-    detector.feed(following, false);
-    let encoding = detector.guess(None, chardetng::Utf8Detection::Deny);
-    let valid = bytes
-        .utf8_chunks()
-        .next()
-        .map_or(0, |chunk| chunk.valid().len());
-    let start = bytes[..valid]
-        .iter()
-        .rposition(|byte| b"\t,;|".contains(byte));
-    let sample = &bytes[start.map_or(0, |at| at + 1)..];
+/// The error for a line that is not UTF-8.
+pub(super) fn not_utf8(line: u64) -> ImportError {
     ImportError::File(format!(
-        "line {line} is not valid UTF-8. If it reads {}, pass --encoding {}; otherwise pass its \
-         actual encoding",
-        shown(&encoding.decode_without_bom_handling(sample).0),
-        encoding.name().to_lowercase()
+        "line {line} is not valid UTF-8: save the file as UTF-8, or pass its encoding, such as \
+         --encoding windows-1252"
     ))
 }
 

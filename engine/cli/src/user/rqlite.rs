@@ -60,7 +60,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Imported>, FatalError> {
 /// As in rqlite, the names of fields may be in any case.
 fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
     // The parser's errors about types quote the value, which may be a password.
-    let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    let json: Value = serde_json::from_str(text)?;
     let objects: Vec<Map<String, Value>> = serde_json::from_value(json)
         .map_err(|_| serde_json::Error::custom("it is not a list of objects"))?;
     let entries = objects.into_iter().map(|object| {

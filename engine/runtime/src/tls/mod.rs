@@ -2,7 +2,6 @@
 
 mod async_io;
 mod blocking;
-mod certificate;
 mod diagnosis;
 mod error;
 mod files;

@@ -1,12 +1,13 @@
 //! Reads PEM files as editors and shells leave them, and explains why one cannot be used.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{TlsError, file_error};
-use crate::typed_input::read_file;
+use crate::typed_input::read_text;
 
 const FILE_MIB_MAX: u64 = 16;
 /// Replaces PEM text that was given as a path.
@@ -27,24 +28,21 @@ pub fn read_pem(path: &Path) -> Result<String, TlsError> {
         let reason = "a path is expected: save the text in a file, and pass its path";
         return Err(file_error(path, reason));
     }
-    let bytes = read_file(path, FILE_MIB_MAX);
-    let bytes = bytes.map_err(|error| file_error(path, format!("cannot read it: {error}")))?;
-    match bytes[..] {
-        [0x30, 0x80..=0x84, ..] | [0x30, _, 0x02, 0x01, ..] => Err(file_error(
+    match read_text(path, FILE_MIB_MAX) {
+        Ok(text) => Ok(normalise_pem(&text)),
+        Err(error) if error.kind() == ErrorKind::InvalidData => Err(file_error(
             path,
-            "it is in the binary format DER or PKCS #12: convert it to PEM with openssl",
+            format!("{error}. Convert the formats DER and PKCS #12 to PEM with openssl"),
         )),
-        _ => Ok(normalise_pem(&bytes)),
+        Err(error) => Err(file_error(path, format!("cannot read it: {error}"))),
     }
 }
 
 /// Converts PEM to its strict form. A parser skips a section whose first line is not exact, so a
 /// bundle would otherwise silently lose a CA.
-pub fn normalise_pem(bytes: &[u8]) -> String {
-    // PEM is ASCII. This removes byte order marks, also between concatenated files, and the zeros
-    // of UTF-16.
-    let ascii = bytes.iter().filter(|byte| (1..0x80).contains(*byte));
-    let text = String::from_iter(ascii.copied().map(char::from));
+pub fn normalise_pem(text: &str) -> String {
+    // Each of several concatenated files may have a byte order mark.
+    let text = text.replace('\u{feff}', "");
     // Files without a final newline were concatenated.
     let text = text.replace("----------", "-----\n-----");
     let lines = text.split(['\r', '\n']).map(str::trim);
@@ -124,7 +122,7 @@ mod tests {
             PEM.replace('\n', " \n\n\t").into(),
             PEM.trim().into(),
             PEM.replace("CERTIFICATE", "Certificate").into(),
-            [b"# gr\xf6\xdfe\n", PEM.as_bytes()].concat(),
+            format!("# größe\n{PEM}").into(),
         ];
         for bytes in variants {
             let found = certificates(file(bytes.repeat(2)).path()).unwrap();
@@ -171,8 +169,8 @@ mod tests {
         })]
 
         #[test]
-        fn any_bytes_before_a_section_leave_it_intact(before: Vec<u8>) {
-            let text = normalise_pem(&[&before[..], b"\n", PEM.as_bytes()].concat());
+        fn any_text_before_a_section_leaves_it_intact(before: String) {
+            let text = normalise_pem(&format!("{before}\n{PEM}"));
             prop_assert!(text.ends_with(PEM));
         }
     }

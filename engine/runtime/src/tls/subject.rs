@@ -1,9 +1,9 @@
 //! The subject of a certificate: its name, hosts and expiry date.
 
 use std::net::IpAddr;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::certificate::{ANY_PURPOSE, AlternativeName, Certificate, SERVER_PURPOSE};
+use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate};
 
 /// The identity that a certificate asserts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,18 +23,19 @@ pub struct Subject {
 impl Subject {
     /// Returns `None` if the certificate cannot be parsed or has no name.
     pub fn of(certificate: &[u8]) -> Option<Self> {
-        let certificate = Certificate::parse(certificate)?;
-        let serves =
-            certificate.has_purpose(SERVER_PURPOSE) || certificate.has_purpose(ANY_PURPOSE);
-        let (mut name, mut hosts) = (certificate.common_name().map(str::to_owned), Vec::new());
-        for alternative in certificate.alternative_names() {
-            let (AlternativeName::Host(text) | AlternativeName::Other(text)) = &alternative;
+        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+        let purposes = certificate.extended_key_usage().ok()?;
+        let serves = purposes.is_none_or(|it| it.value.server_auth || it.value.any);
+        let common = certificate.subject().iter_common_name().next();
+        let common = common.and_then(|it| it.as_str().ok().filter(|it| !it.is_empty()));
+        let (mut name, mut hosts) = (common.map(str::to_owned), Vec::new());
+        let alternatives = certificate.subject_alternative_name().ok().flatten();
+        let alternatives = alternatives.iter().flat_map(|it| &it.value.general_names);
+        for (text, is_host) in alternatives.filter_map(alternative_name) {
             name.get_or_insert_with(|| text.clone());
-            if let (AlternativeName::Host(host), true) = (alternative, serves) {
-                hosts.push(host);
-            }
+            hosts.extend((is_host && serves).then_some(text));
         }
-        let [starts, ends] = certificate.validity.map(|time| UNIX_EPOCH + time);
+        let [starts, ends] = validity(&certificate).map(|time| UNIX_EPOCH + time);
         Some(Self {
             name: name.or_else(|| certificate.is_ca().then(String::new))?,
             hosts,
@@ -66,9 +67,43 @@ impl Subject {
     }
 }
 
+/// Its text, and whether that names a host.
+fn alternative_name(name: &GeneralName<'_>) -> Option<(String, bool)> {
+    Some(match *name {
+        GeneralName::DNSName(host) => (host.to_owned(), true),
+        GeneralName::IPAddress(bytes) => {
+            let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            (address.ok()?.to_string(), true)
+        }
+        GeneralName::RFC822Name(other) | GeneralName::URI(other) => (other.to_owned(), false),
+        _ => return None,
+    })
+}
+
+/// The start and the end, since the Unix epoch. An earlier time counts as 0.
+pub(super) fn validity(certificate: &X509Certificate<'_>) -> [Duration; 2] {
+    let period = certificate.validity();
+    let seconds = |time: ASN1Time| time.timestamp().try_into().unwrap_or(0);
+    [period.not_before, period.not_after].map(|time| Duration::from_secs(seconds(time)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// OpenSSL has made it, for the common name `web`, with the purposes clientAuth and a UUID, an
+    /// extension named by a UUID, and the names `DNS:db1` and `IP:::1`.
+    const UNUSUAL: &[u8] = include_bytes!("../../testdata/unusual-certificate.der");
+
+    #[test]
+    fn identifiers_of_any_size_are_accepted() {
+        let subject = Subject::of(UNUSUAL).unwrap();
+        assert_eq!(subject.name, "web");
+        assert!(!subject.serves(), "it is only for clients");
+        let lifetime = subject.ends.duration_since(subject.starts).unwrap();
+        assert_eq!(lifetime.as_secs(), 36_500 * 86_400);
+    }
 
     #[test]
     fn a_certificate_serves_the_hosts_that_it_names() {

@@ -17,8 +17,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+use x509_parser::prelude::{ExtendedKeyUsage, FromDer as _, X509Certificate};
 
-use super::certificate::{CLIENT_PURPOSE, Certificate, SERVER_PURPOSE};
+use super::subject::validity;
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
@@ -63,16 +64,17 @@ impl Verifier {
         &self,
         presented: &CertificateDer<'_>,
         now: UnixTime,
-        purpose: &[u8],
+        is_for: fn(&ExtendedKeyUsage<'_>) -> bool,
     ) -> Option<Result<(), CertificateError>> {
         let trusted = self.trusted.iter().find(|trusted| *trusted == presented)?;
-        let certificate = Certificate::parse(trusted)?;
+        let (_, certificate) = X509Certificate::from_der(trusted).ok()?;
         // A CA with name constraints cannot issue certificates for every address.
-        if !certificate.is_ca() || certificate.has_name_constraints() {
+        if !certificate.is_ca() || certificate.name_constraints() != Ok(None) {
             return None;
         }
-        let [not_before, not_after] = certificate.validity.map(UnixTime::since_unix_epoch);
-        let (time, has_purpose) = (now, certificate.has_purpose(purpose));
+        let [not_before, not_after] = validity(&certificate).map(UnixTime::since_unix_epoch);
+        let purposes = certificate.extended_key_usage().ok()?;
+        let (time, has_purpose) = (now, purposes.is_none_or(|it| is_for(it.value)));
         Some(if time < not_before {
             Err(CertificateError::NotValidYetContext { time, not_before })
         } else if time > not_after {
@@ -123,7 +125,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(verdict) = self.verify_shared(presented, now, SERVER_PURPOSE) else {
+        let Some(verdict) = self.verify_shared(presented, now, |it| it.server_auth) else {
             let servers = &self.servers;
             return servers.verify_server_cert(presented, intermediates, name, ocsp_response, now);
         };
@@ -149,7 +151,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(verdict) = self.verify_shared(presented, now, CLIENT_PURPOSE) else {
+        let Some(verdict) = self.verify_shared(presented, now, |it| it.client_auth) else {
             let clients = &self.clients;
             return clients.verify_client_cert(presented, intermediates, now);
         };

@@ -82,8 +82,7 @@ fn path_of((name, default): (&str, &str), variable: Variables<'_>) -> Option<Pat
 /// The configuration file and its profile, whether or not the credentials come from there.
 pub(crate) fn configuration(variable: Variables<'_>) -> Option<(PathBuf, Profile)> {
     let path = path_of(CONFIGURATION_FILE, variable).filter(|it| text_file::is_rereadable(it))?;
-    let text = text_file::read(&path).ok()?;
-    let profile = Profile::parse(&text, &profile_name(variable)).with_s3_endpoint(&text);
+    let profile = Profile::read(&path, &profile_name(variable)).ok()?;
     Some((path, profile))
 }
 
@@ -331,13 +330,15 @@ mod tests {
 
     #[test]
     fn files_are_read_as_editors_save_them() {
-        let text = "\u{feff}[DEFAULT]\r\naws_access_key_id = a # note\r\n\
+        let text = "\u{feff}[default]\r\naws_access_key_id = a # note\r\n\
                     aws_secret_access_key='b='\r\n#aws_session_token=c\r\n[ other ]\r\
                     AWS_ACCESS_KEY_ID=d\r\naws_secret_access_key=e\r\naws_session_token=f\n\
                     [Other]\naws_access_key_id=g\n\n";
         let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
         for bytes in [text.as_bytes(), &utf16] {
-            let keys = |name| Profile::parse(&text_file::decode(bytes), name).keys();
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, bytes).unwrap();
+            let keys = |name| Profile::read(file.path(), name).unwrap().keys();
             assert_eq!(keys("default"), Some(Credentials::new("a", "b=")));
             assert_eq!(keys("other"), Some(combine("d", "e", Some("f"))));
         }

@@ -141,7 +141,7 @@ pub(crate) fn trusted_roots(
 fn read_bundle(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
     let text = text_file::read(path);
     let text = text.map_err(|error| format!("{error}; check its path, owner and mode"))?;
-    let text = normalise_pem(text.as_bytes());
+    let text = normalise_pem(&text);
     let items = ureq::tls::parse_pem(text.as_bytes()).map_while(Result::ok);
     let certificates = Vec::from_iter(items.filter_map(|item| match item {
         PemItem::Certificate(certificate) => Some(certificate),

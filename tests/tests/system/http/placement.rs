@@ -177,24 +177,21 @@ fn small_requests_never_wake_the_http_thread() {
 }
 
 #[test]
-fn requests_that_only_hyper_reads_can_follow_ordinary_ones() {
+fn pipelined_requests_can_arrive_in_parts() {
     let (_directory, _nodes, address) = two_shards();
     let insert = json!(["INSERT INTO t VALUES (1)"]);
     let ordinary = post("/db/execute", &insert);
     let chunk = format!("{:x}\r\n{insert}\r\n0\r\n\r\n", insert.to_string().len());
     let chunked = format!("POST /db/execute HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}");
     let mut ids = 1..;
-    // A request in two parts, with a pause in ms that the ordinary path does or does not wait for.
-    for (request, split, pause) in [
-        (&ordinary, 10, 5),
-        (&ordinary, 10, 300),
-        (&ordinary, ordinary.len() - 3, 5),
-        (&ordinary, ordinary.len() - 3, 300),
-        (&chunked, chunked.len() - 3, 5),
+    for (request, split) in [
+        (&ordinary, 10),
+        (&ordinary, ordinary.len() - 3),
+        (&chunked, chunked.len() - 3),
     ] {
         let mut connection = Connection::to(&address);
         connection.send(&format!("{ordinary}{}", &request[..split]));
-        std::thread::sleep(Duration::from_millis(pause));
+        std::thread::sleep(Duration::from_millis(5));
         connection.send(&format!("{}{ordinary}", &request[split..]));
         for id in ids.by_ref().take(3) {
             assert_eq!(connection.receive()["results"][0]["last_insert_id"], id);
@@ -215,18 +212,4 @@ fn bytes_after_the_last_request_do_not_destroy_its_response() {
     }
     let text = &connection.receive()["results"][0]["values"][0][0];
     assert_eq!(text.as_str().unwrap().len(), 1_000_000);
-}
-
-/// Only the ordinary path has read the body by then. hyper has not, and closes the connection.
-#[test]
-fn a_rejected_ordinary_request_keeps_its_connection() {
-    let (_directory, _nodes, address) = two_shards();
-    let insert = post("/db/execute", &json!(["INSERT INTO t VALUES (1)"]));
-    let rejected = insert.replacen("\r\n", "\r\nIdempotency-Key:\r\n", 1);
-    let mut connection = Connection::to(&address);
-    connection.send(&format!("{insert}{rejected}{insert}"));
-    assert_eq!(connection.receive()["results"][0]["last_insert_id"], 1);
-    let reason = connection.receive_with_status("400 bad request");
-    assert!(reason.starts_with(b"Idempotency-Key is empty"));
-    assert_eq!(connection.receive()["results"][0]["last_insert_id"], 2);
 }

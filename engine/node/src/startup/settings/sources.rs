@@ -13,7 +13,7 @@ use super::parse::Parsed;
 use super::secrets::reject_key;
 use super::setting::Setting;
 use crate::startup::error::{NodeError, settings as invalid};
-use ringlite_runtime::typed_input::{read_file, to_utf8};
+use ringlite_runtime::typed_input::read_text;
 
 /// The environment variable that names the configuration file.
 pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
@@ -111,24 +111,20 @@ impl NodeSettings {
     pub fn load_file(&mut self, path: &Path) -> Result<(), NodeError> {
         let name = path.display();
         let unreadable = |error| invalid(format!("cannot read configuration file {name}: {error}"));
-        let bytes = to_utf8(read_file(path, FILE_MIB_MAX).map_err(unreadable)?);
+        let text = read_text(path, FILE_MIB_MAX).map_err(unreadable)?;
         let absolute = std::path::absolute(path).map_err(unreadable)?;
-        let loaded = self.load_toml(&bytes, absolute.parent().unwrap_or(&absolute));
+        let loaded = self.load_toml(&text, absolute.parent().unwrap_or(&absolute));
         loaded.map_err(|(offset, problem)| {
             invalid(format!(
                 "{name}, line {}: {problem}",
-                line_at(&bytes, offset)
+                line_at(&text, offset)
             ))
         })
     }
 
     /// Applies the contents of a configuration file. Relative paths are resolved against
     /// `directory`.
-    pub fn load_toml(&mut self, bytes: &[u8], directory: &Path) -> Result<(), FileError> {
-        let text = str::from_utf8(bytes).map_err(|error| {
-            let problem = "the file is not valid UTF-8: save it with that encoding";
-            (error.valid_up_to(), problem.to_owned())
-        })?;
+    pub fn load_toml(&mut self, text: &str, directory: &Path) -> Result<(), FileError> {
         let document = toml_span::parse(text).map_err(|error| syntax_error(&error))?;
         let mut entries: Vec<_> = document.as_table().into_iter().flatten().collect();
         entries.sort_by_key(|(key, _)| key.span.start);
@@ -144,7 +140,7 @@ impl NodeSettings {
             }
             let setting = find(name).map_err(|problem| (offset, problem))?;
             if let Some(first) = seen.insert(setting.name, offset) {
-                let line = line_at(bytes, first);
+                let line = line_at(text, first);
                 return Err((offset, format!("{name} is already set in line {line}")));
             }
             setting.clear(self);
@@ -167,9 +163,9 @@ impl NodeSettings {
     }
 }
 
-fn line_at(bytes: &[u8], offset: usize) -> usize {
-    let before = bytes.iter().take(offset);
-    before.filter(|byte| **byte == b'\n').count() + 1
+fn line_at(text: &str, offset: usize) -> usize {
+    let before = text.bytes().take(offset);
+    before.filter(|byte| *byte == b'\n').count() + 1
 }
 
 fn syntax_error(error: &toml_span::Error) -> FileError {

@@ -165,7 +165,7 @@ fn no_path_setting_takes_an_unexpanded_name_that_does_not_exist() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir(directory.path().join("$HOME")).unwrap();
     let mut settings = defaults();
-    let loaded = settings.load_toml(b"backup-to = '$HOME/a'", directory.path());
+    let loaded = settings.load_toml("backup-to = '$HOME/a'", directory.path());
     let expected = directory.path().join("$HOME/a");
     assert_eq!(loaded, Ok(()));
     assert_eq!(settings.backup.destination.as_deref(), expected.to_str());
@@ -211,7 +211,7 @@ fn an_error_in_a_file_names_the_line_and_the_remedy() {
     let error = from_file("cores = [\n1,\n\"x\"]").unwrap_err();
     assert!(error.contains("line 3: cores cannot be"), "{error}");
     let error = from_file(b"id = 1\n# gr\xf6\xdfe").unwrap_err();
-    assert!(error.contains("line 2: the file is not valid UTF-8"));
+    assert!(error.contains("save it as UTF-8"));
     let error = from_file("#".repeat(2 << 20)).unwrap_err();
     assert!(error.contains("larger than 1 MiB"), "{error}");
 }
@@ -262,7 +262,7 @@ proptest! {
         value in r#"["'\[]?([-+0-9]{1,22}|[a-z]{1,3}|MiB|[-.,:=_ #\r\n"'\[\]{}\\é]){0,6}["'\]]?"#,
     ) {
         let text = format!("{} = {value}", SETTINGS[setting].name);
-        if let Err((offset, _)) = defaults().load_toml(text.as_bytes(), Path::new("/")) {
+        if let Err((offset, _)) = defaults().load_toml(&text, Path::new("/")) {
             prop_assert!(offset <= text.len());
         }
         drop(defaults().set(SETTINGS[setting].name, &value));

@@ -34,7 +34,10 @@ impl Request {
     }
 
     fn add(&mut self, statement: Statement) {
-        let has_inserted = self.model.connection().last_insert_rowid() != 0;
+        // SQLite counts a command to a full-text index as an insert of the rowid 0.
+        let mut results = self.statements.iter().zip(&self.expected);
+        let has_inserted = self.model.connection().last_insert_rowid() != 0
+            || results.any(|(it, result)| it.sql.contains("'optimize'") && !has_failed(result));
         let has_written = self.has_written() == Some(true);
         let counters = [
             ("last_insert_rowid", has_inserted),

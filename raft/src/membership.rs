@@ -26,27 +26,23 @@ const SETTINGS_ID: NodeId = NodeId(0);
 /// The set of features that nodes may use in the log and in messages. Each level extends the
 /// previous one.
 ///
-/// A cluster is at one level, which is stored in its configuration. The level only rises, and only
-/// when all members support the next one. A node that can read a configuration can therefore read
-/// the entries that follow it.
+/// A cluster is at one level, which is stored in its configuration, and only rises. A node accepts
+/// no configuration above its own level, and so never meets an entry that it cannot read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version supports. `docs/FORMAT.md` describes each level.
     pub const NEWEST: FormatLevel = FormatLevel(10);
+    /// The lowest level at which this version serves clients, and that its peers must support. The
+    /// levels below occur only in stored data.
+    pub const OLDEST_SERVED: FormatLevel = FormatLevel(10);
     /// The first level at which a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
-    /// The level that adds page deltas, compression and incremental snapshots.
+    /// The first level at which the log may have compressed records.
     pub const COMPRESSION: FormatLevel = FormatLevel(5);
-    /// The level that records the ids of writes.
+    /// The first level at which the log records the ids of writes.
     pub const WRITE_IDS: FormatLevel = FormatLevel(6);
-    /// The level that adds linearizable reads on followers, and read replicas.
-    pub const FOLLOWER_READS: FormatLevel = FormatLevel(7);
-    /// The first level at which every leader captures the changes of a database that enables it.
-    pub const CHANGE_CAPTURE: FormatLevel = FormatLevel(8);
-    /// The level that adds the data for unattended operation, which `docs/FORMAT.md` lists.
-    pub const UNATTENDED: FormatLevel = FormatLevel(9);
     /// The level at which the log has a digest of each database's content.
     pub const CONTENT_DIGESTS: FormatLevel = FormatLevel(10);
 }

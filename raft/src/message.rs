@@ -103,15 +103,14 @@ pub enum Message {
         commit: EntryId,
     },
     /// A message between the state machines above Raft, which shares Raft's links. The caller
-    /// handles it; Raft drops it. From [`FormatLevel::COMPRESSION`](crate::FormatLevel).
+    /// handles it; Raft drops it.
     Application {
         /// The term of the sender.
         term: Term,
         /// Opaque to Raft.
         body: Bytes,
     },
-    /// A follower's request for the index that its linearizable reads must see (thesis, 6.4). From
-    /// [`FormatLevel::FOLLOWER_READS`](crate::FormatLevel).
+    /// A follower's request for the index that its linearizable reads must see (thesis, 6.4).
     ReadIndex {
         /// The term of the follower.
         term: Term,

@@ -54,7 +54,7 @@ RULES = [
     "does not apply to fmt=sql",
     "tables requires fmt=sql",
     "sync needs a leader",
-    "Idempotency-Key needs format level 9, and a pipeline without a baton",
+    "Idempotency-Key needs a pipeline without a baton",
     # The state of the cluster.
     "belongs to another cluster",
     "it is already the leader",

@@ -35,6 +35,15 @@ pub fn require_programs(programs: &[&str]) {
     }
 }
 
+/// The program of the last release. Ends the test unless `tests/released` has built it.
+pub fn last_release() -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
+    match Command::new(script).arg("--find").output() {
+        Ok(found) if found.status.success() => String::from_utf8_lossy(&found.stdout).trim().into(),
+        _ => lacks("the last release, which tests/released builds"),
+    }
+}
+
 /// Ends the test unless it may create and configure mount and network namespaces.
 pub fn require_namespaces() {
     require_programs(&["unshare", "mount", "ip"]);

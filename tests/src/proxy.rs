@@ -14,6 +14,7 @@ const HELLO_BYTES: usize = 352;
 const MAGIC: &[u8] = b"RNGLPEER";
 const PURPOSE_AT: usize = 12;
 const SNAPSHOT: u8 = 3;
+const PAGES: u8 = 4;
 const HEADER_BYTES: usize = 16;
 const TYPE_AT: usize = 10;
 
@@ -38,6 +39,7 @@ struct State {
     connections: usize,
     /// The connection that next carries this text from the node is cut.
     lost: Option<&'static str>,
+    cuts_repairs: bool,
 }
 
 /// Listens in the place of a node. It lives as long as the process.
@@ -116,6 +118,11 @@ impl Proxy {
         lock(&self.state).lost = Some(text);
     }
 
+    /// Sets whether connections that request pages from the node are cut.
+    pub fn cut_repairs(&self, are_cut: bool) {
+        lock(&self.state).cuts_repairs = are_cut;
+    }
+
     /// Delays everything on its way to the node, from now on.
     pub fn delay(&self, time: Duration) {
         self.delay_ms
@@ -171,6 +178,9 @@ fn pass_on(mut caller: TcpStream, to: &str, proxy: &Proxy) -> io::Result<()> {
     let mut hello = [0; HELLO_BYTES];
     hello[..first.len()].copy_from_slice(&first);
     caller.read_exact(&mut hello[first.len()..])?;
+    if hello[PURPOSE_AT] == PAGES && lock(state).cuts_repairs {
+        return Ok(());
+    }
     if hello[PURPOSE_AT] != SNAPSHOT {
         node.write_all(&hello)?;
         return both_ways(caller, node, Arc::clone(state));

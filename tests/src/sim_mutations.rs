@@ -44,10 +44,6 @@ const MISTAKES: &[Mistake] = &[
                 "a call that was issued before the caller saw the loss is sent after it",
             ),
             (
-                "DroppedCallNotChecked",
-                "an older leader has reported the loss only to a dropped call",
-            ),
-            (
                 "ReleaseEndsTransaction",
                 "the RELEASE of an inner savepoint counts as the caller's COMMIT",
             ),

@@ -2,6 +2,7 @@
 //! out once the format level is raised.
 
 mod forwarding;
+mod whole_cluster;
 
 use std::path::Path;
 use std::process::Command;
@@ -12,6 +13,7 @@ use ringlite_raft::FormatLevel;
 use serde_json::Value;
 
 use self::forwarding::Forwarding;
+pub use self::whole_cluster::upgrade_whole_cluster;
 use crate::guarding::guard;
 use crate::nodes::{Nodes, wait_until};
 use crate::oracle::{self, Oracle};
@@ -39,6 +41,15 @@ pub enum End {
     Killed,
 }
 
+impl End {
+    fn apply(self, nodes: &mut Nodes, number: usize) {
+        match self {
+            Self::Stopped => assert_eq!(nodes.stop(number), Some(0)),
+            Self::Killed => nodes.kill(number),
+        }
+    }
+}
+
 /// Three nodes on their way from one version to another.
 struct Upgrade<'a> {
     older: &'a Version,
@@ -63,10 +74,7 @@ pub fn upgrade(
     order: [usize; 3],
     end: End,
 ) -> Vec<Duration> {
-    let mut nodes = Nodes::start(&older.program, directory, &texts(&older.arguments));
-    nodes.join();
-    nodes.join();
-    nodes.wait_for_roles([3, 0, 0]);
+    let nodes = three_voters(directory, older);
     let oracle = Oracle::new(&nodes.addresses());
     let leader = nodes.at(nodes.leader().address());
     let order = order.map(|place| (leader + place) % 3);
@@ -105,7 +113,7 @@ pub fn upgrade(
         upgrade.check_refused_newcomer(&directory.join("newcomer"));
         upgrade.check_refused_member(order[2], &kept);
     }
-    upgrade.check_rows();
+    check_rows(&upgrade.nodes, &upgrade.oracle);
     let Upgrade { nodes, oracle, .. } = &mut upgrade;
     guard(
         &newer.program,
@@ -113,7 +121,7 @@ pub fn upgrade(
         nodes,
         oracle,
     );
-    upgrade.check_rows();
+    check_rows(&upgrade.nodes, &upgrade.oracle);
     pauses
 }
 
@@ -128,17 +136,12 @@ impl Upgrade<'_> {
         let (from, to) = oracle.write_while(&addresses, WRITERS, PAUSE, || {
             load.wait();
             let from = Instant::now();
-            match end {
-                End::Stopped => assert_eq!(nodes.stop(number), Some(0)),
-                End::Killed => nodes.kill(number),
-            }
+            end.apply(nodes, number);
             start(nodes, number, version);
             load.wait();
             (from, Instant::now())
         });
-        self.forwarding
-            .set_upgraded(number, std::ptr::eq(version, self.newer));
-        self.forwarding.wait(&self.nodes);
+        self.forwarding.wait();
         oracle.longest_pause(from, to)
     }
 
@@ -154,16 +157,14 @@ impl Upgrade<'_> {
                     false => Err(format!("{:?}", leader.transfer_leadership(id))),
                 }
             });
-            self.forwarding.wait(&self.nodes);
+            self.forwarding.wait();
         }
     }
 
     /// Copies the directory of a node that has still the older version.
     fn keep_copy(&mut self, number: usize, kept: &Path) {
         self.nodes.stop(number);
-        let mut command = Command::new("cp");
-        command.arg("-a").arg(&self.nodes.nodes[number].data);
-        process::run(command.arg(kept), b"", TIMEOUT).succeeded();
+        copy(&self.nodes.nodes[number].data, kept);
         start(&mut self.nodes, number, self.older);
     }
 
@@ -194,9 +195,7 @@ impl Upgrade<'_> {
         let before = self.logs_in(&data);
         let finished = self.serve_older(&data, &self.nodes.nodes[number].address, &[]);
         let refusal = finished.refusal();
-        // 0.1.0 takes a newer hard state for a corrupt one.
-        let reasons = ["version", "hard-state are damaged"];
-        assert!(reasons.iter().any(|it| refusal.contains(it)), "{refusal}");
+        assert!(refusal.contains("version"), "{refusal}");
         assert_eq!(self.logs_in(&data), before);
         start(&mut self.nodes, number, self.newer);
     }
@@ -241,29 +240,42 @@ impl Upgrade<'_> {
         std::fs::rename(kept, &data).expect("a directory can be renamed");
         set_version(&mut self.nodes, self.older);
         self.nodes.restart(number);
-        for at in 0..3 {
-            wait_until("told what to do", || {
-                let words = self.nodes.words(at);
-                let mut refusals = words
-                    .lines()
-                    .filter(|line| line.contains("refuses this node"));
-                let is_told = refusals.any(|line| line.contains("(upgrade "));
-                is_told.then_some(()).ok_or(words)
-            });
-        }
+        wait_for_advice(&self.nodes);
         self.nodes.kill(number);
         std::fs::remove_dir_all(&data).expect("a directory can be removed");
         std::fs::rename(&aside, &data).expect("a directory can be renamed");
         start(&mut self.nodes, number, self.newer);
     }
+}
 
-    fn check_rows(&self) {
-        let mut client = self.nodes.leader();
-        client.open(oracle::DATABASE).expect("it opens");
-        self.oracle
-            .check(&oracle::rows_of(&mut client).expect("rows"));
-        self.nodes.assert_identical(oracle::DATABASE);
+fn check_rows(nodes: &Nodes, oracle: &Oracle) {
+    let mut client = nodes.leader();
+    client.open(oracle::DATABASE).expect("it opens");
+    oracle.check(&oracle::rows_of(&mut client).expect("rows"));
+    nodes.assert_identical(oracle::DATABASE);
+}
+
+/// Waits until all three nodes have logged that the older one needs an upgrade.
+fn wait_for_advice(nodes: &Nodes) {
+    for at in 0..3 {
+        wait_until("advice", || {
+            let words = nodes.words(at);
+            let is_advice = |it: &str| it.contains("refuses this node") && it.contains("(upgrade ");
+            words.lines().any(is_advice).then_some(()).ok_or(words)
+        });
     }
+}
+
+fn copy(from: &Path, to: &Path) {
+    process::run(Command::new("cp").arg("-a").args([from, to]), b"", TIMEOUT).succeeded();
+}
+
+fn three_voters(directory: &Path, version: &Version) -> Nodes {
+    let mut nodes = Nodes::start(&version.program, directory, &texts(&version.arguments));
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes
 }
 
 fn texts(arguments: &[String]) -> Vec<&str> {

@@ -116,9 +116,9 @@ impl Database {
     /// database. Pass it to a read on any node with [`ReadLevel::After`].
     ///
     /// # Errors
-    /// Fails during a rolling upgrade, while the leader runs a release that has no positions.
+    /// None in this version.
     pub fn position(&self) -> Result<Position> {
-        self.session.position()
+        Ok(self.session.position())
     }
 
     /// Returns a handle that interrupts statements of this handle and its clones.

@@ -15,8 +15,8 @@ use crate::layout::{self, FileName};
 use crate::moment::{At, CLOCK_TOLERANCE, Moment};
 use crate::retention_setting::RetentionSetting;
 
+/// It lacks the clock and the retention, which the next writer infers. It is only read.
 const FIRST_FORMAT: u32 = 1;
-/// Adds the clock and the retention. It needs format level 9.
 const FORMAT: u32 = 2;
 /// The problem of a manifest that fails its checksum.
 pub(crate) const CORRUPT: &str = "is corrupt: it fails its checksum";
@@ -52,7 +52,6 @@ pub(crate) struct Manifest {
     pub(crate) coarse: Vec<Moment>,
     /// Ascending by start.
     pub(crate) timelines: Vec<Timeline>,
-    /// In the first format, the writer has these three only in memory.
     #[serde(default, skip_serializing_if = "Clock::is_empty")]
     pub(crate) clock: Clock,
     #[serde(default, skip_serializing_if = "RetentionSetting::is_unset")]
@@ -136,7 +135,7 @@ impl Timeline {
 impl Manifest {
     pub(crate) fn new(cluster: u64, shards: u32) -> Self {
         Self {
-            format: FIRST_FORMAT,
+            format: FORMAT,
             created: Moment::now(),
             cluster,
             shards,
@@ -163,14 +162,6 @@ impl Manifest {
             (ringlite_replica::shard_of(database, shards) == shard).then_some(file.to)
         });
         Ok(moments.max().unwrap_or_default())
-    }
-
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.format == FORMAT
-    }
-
-    pub(crate) fn upgrade(&mut self) {
-        self.format = FORMAT;
     }
 
     /// Whether it belongs to this cluster and branch. An unknown branch matches any.
@@ -214,11 +205,7 @@ impl Manifest {
 
     /// A line of JSON, and a line with its CRC-32.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut stored = self.clone();
-        if !self.is_upgraded() {
-            (stored.clock, stored.retention, stored.fine_retention) = Default::default();
-        }
-        let json = serde_json::to_string(&stored).expect("a manifest has only JSON's types");
+        let json = serde_json::to_string(self).expect("a manifest has only JSON's types");
         format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes())).into_bytes()
     }
 
@@ -238,7 +225,10 @@ impl Manifest {
         match serde_json::from_slice(json).map_err(invalid)? {
             Versioned {
                 format: FIRST_FORMAT | FORMAT,
-            } => serde_json::from_slice(json).map_err(invalid),
+            } => Ok(Self {
+                format: FORMAT,
+                ..serde_json::from_slice(json).map_err(invalid)?
+            }),
             Versioned { format } => Err(format!("has format {format}: use a newer Ringlite")),
         }
     }
@@ -369,13 +359,12 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_that_of_the_golden_file() {
-        assert_eq!(manifest().encode(), GOLDEN);
+    fn the_first_format_is_read() {
         assert_eq!(Manifest::decode(GOLDEN), Ok(manifest()));
     }
 
     #[test]
-    fn only_the_second_format_stores_the_clock_and_the_retention() {
+    fn the_format_is_that_of_the_golden_file() {
         let mut manifest = manifest();
         let (earliest, latest) = (Moment(9_000), None);
         let expected = crate::clock::Expected { earliest, latest };
@@ -383,8 +372,6 @@ mod tests {
         manifest.clock.add(stamp);
         (manifest.retention).apply(1, Some(Duration::from_secs(90)), |_| true);
         (manifest.fine_retention).infer(Duration::from_secs(30), &[]);
-        assert_eq!(manifest.encode(), GOLDEN);
-        manifest.upgrade();
         let golden = include_bytes!("../testdata/format-2.manifest");
         assert_eq!(manifest.encode(), golden);
         assert_eq!(Manifest::decode(golden), Ok(manifest));

@@ -415,7 +415,7 @@ int ringlite_settings_add_collation(struct ringlite_settings *settings,
 // the previous function is no longer running, so its context may be freed.
 int ringlite_set_log(int level, ringlite_log_function function, void *context);
 
-// Returns the library's version as a static string, such as "0.3.0".
+// Returns the library's version as a static string, such as "0.4.0".
 const char *ringlite_version(void);
 
 #ifdef __cplusplus

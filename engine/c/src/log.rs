@@ -57,7 +57,7 @@ pub unsafe extern "C" fn ringlite_set_log(
     })
 }
 
-/// Returns the library's version as a static string, such as "0.3.0".
+/// Returns the library's version as a static string, such as "0.4.0".
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()

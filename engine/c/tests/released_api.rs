@@ -1,13 +1,9 @@
-//! Programs that were compiled with a released header still compile and link.
+//! Programs that were compiled with a header of the last release still compile and link.
 
 use std::collections::BTreeSet;
 
 const CURRENT: &str = include_str!("../include/ringlite.h");
-const RELEASED: [&str; 3] = [
-    include_str!("../../../tests/testdata/1d1f9ef/ringlite.h"),
-    include_str!("../../../tests/testdata/19d996e/ringlite.h"),
-    include_str!("../../../tests/testdata/41da8851/ringlite.h"),
-];
+const RELEASED: &str = include_str!("../../../tests/testdata/ringlite.h");
 const CURRENT_DQLITE: &str = include_str!("../../libdqlite/include/dqlite.h");
 const RELEASED_DQLITE: &str = include_str!("../../../tests/testdata/41da8851/dqlite.h");
 
@@ -43,9 +39,7 @@ fn assert_is_kept(released: &str, current: &str, count_min: usize) {
 
 #[test]
 fn every_released_declaration_is_unchanged() {
-    for released in RELEASED {
-        assert_is_kept(released, CURRENT, 71);
-    }
+    assert_is_kept(RELEASED, CURRENT, 71);
 }
 
 #[test]

@@ -28,7 +28,6 @@ pub struct ChangeLog {
     starts: Vec<u64>,
     /// The table of the last row in the last batch.
     table: Option<Arc<ChangedTable>>,
-    shares_layouts: bool,
     layouts: BTreeMap<i64, Arc<ChangedTable>>,
 }
 
@@ -42,14 +41,8 @@ impl ChangeLog {
             tail: Vec::new(),
             starts: Vec::new(),
             table: None,
-            shares_layouts: false,
             layouts: BTreeMap::new(),
         }
-    }
-
-    /// Sets whether batches may refer to [`ChangeLog::layouts`].
-    pub fn share_layouts(&mut self, is_allowed: bool) {
-        self.shares_layouts = is_allowed;
     }
 
     /// The tables to which the batches refer, by id.
@@ -82,7 +75,7 @@ impl ChangeLog {
         {
             let start = self.tail.len();
             codec::put_table(&mut self.tail, table);
-            if self.shares_layouts && self.tail.len() - start > INLINE_LAYOUT_BYTES_MAX {
+            if self.tail.len() - start > INLINE_LAYOUT_BYTES_MAX {
                 let id = codec::replace_table(&mut self.tail, start);
                 self.layouts.insert(id, Arc::clone(table));
             }
@@ -193,7 +186,6 @@ mod tests {
                 has_rowid: true,
             });
             let (mut log, mut kept) = (ChangeLog::new(std::env::temp_dir().into()), Vec::new());
-            log.share_layouts(true);
             for (rowid, (bytes, undone)) in (0..).zip(steps) {
                 kept.push((rowid, log.bytes()));
                 let blob = vec![7; bytes];

@@ -94,7 +94,6 @@ pub(crate) fn cancel_statement(addresses: &[String], id: u64) -> Result<bool, Cl
     while let Some(address) = addresses.get(next) {
         let mut members = Vec::new();
         let is_cancelled = connect(address, CANCEL_TIMEOUT).and_then(|mut node| {
-            // An older node rejects the cancellation, but still names the other members.
             if next < given {
                 members = node.node_status()?.first.members;
             }

@@ -18,8 +18,8 @@ mod leader;
 pub mod link;
 mod members;
 mod options;
-mod pooled;
 mod reads;
+mod sessions;
 mod source_file;
 mod typed_error;
 
@@ -31,7 +31,7 @@ pub use interruption::QueryEnd;
 pub use options::ClientOptions;
 pub use ringlite_replica::request::Executed;
 use ringlite_replica::{
-    request::TransactionState,
+    request::{TransactionState, WriteTag},
     rows::{RowBatch, Value},
 };
 pub use source_file::SourceFile;
@@ -39,7 +39,7 @@ use typed_error::TypedFailure;
 
 use ringlite_protocol::{
     ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
-    OPEN_TRANSACTION_STATE, PoolRequest, Request, Response, ServerEntry, VFS_NAME, WireError,
+    OPEN_TRANSACTION_STATE, Request, Response, ServerEntry, SessionRequest, VFS_NAME, WireError,
 };
 use ringlite_runtime::deadline;
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
@@ -117,8 +117,8 @@ pub struct Client {
     /// The transaction state in the last response, if the server reports it.
     transaction: Option<TransactionState>,
     last_failure: Option<TypedFailure>,
-    /// Precedes each request, to name its pooled session or its write id.
-    prefix: Option<PoolRequest>,
+    /// The write id that precedes the current request.
+    tag: Option<WriteTag>,
     /// Whether the server is still sending the rows of a query.
     has_unread_rows: bool,
 }
@@ -185,7 +185,7 @@ impl Client {
             transport,
             transaction: None,
             last_failure: None,
-            prefix: None,
+            tag: None,
             has_unread_rows: false,
         };
         client.reconnect()?;
@@ -673,7 +673,7 @@ impl Client {
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
     ) -> Result<Response, ClientError> {
-        let prefix = self.prefix.clone().map(Request::Pool);
+        let prefix = self.tag.map(SessionRequest::Tag).map(Request::Session);
         let response = self.exchange_any(|out| {
             prefix.iter().try_for_each(|prefix| prefix.encode(out))?;
             encode(out)

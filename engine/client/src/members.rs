@@ -117,7 +117,7 @@ impl Client {
     /// Stores a member's leader priority.
     ///
     /// # Errors
-    /// The node is not the leader, or the format level is too low.
+    /// The node is not the leader.
     #[doc(hidden)]
     pub fn set_leader_priority(&mut self, id: u64, priority: u64) -> Result<(), ClientError> {
         self.request_empty(&Request::Prioritize { id, priority })

@@ -37,7 +37,7 @@ impl Client {
     }
 
     /// A position that includes all statements of this connection, for [`ReadLevel::After`]. It is
-    /// `None` before the connection's first statement, and with dqlite or Ringlite 0.2.
+    /// `None` before the connection's first statement, and with dqlite.
     pub fn position(&self) -> Option<Position> {
         Some(self.connection.as_ref()?.trailer?.position)
     }

@@ -48,7 +48,7 @@ impl Client {
     fn server_error(&self, code: u64, message: &str) -> Error {
         match &self.last_failure {
             Some(last) if last.code == code && last.message == message => last.error.clone(),
-            _ => Error::from_released_text(Some(i32::try_from(code).unwrap_or(1)), message.into()),
+            _ => Error::of_untyped(i32::try_from(code).unwrap_or(1), message.into()),
         }
     }
 }

@@ -11,17 +11,16 @@ use hyper::header::{self, HeaderValue};
 use ringlite_replica::{Error, Result};
 use ringlite_session::BackupStream;
 use ringlite_users::Permissions;
-use rusqlite::ffi;
 
 use super::dumps::{self, Conversion, Format};
-use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
+use super::operations::{at_leader, authorize, bad_request, leading_shard};
 use super::parameters::Parameters;
 use super::relay::Forwardable;
 use super::requests::{RequestContext, database_of};
 use super::responses::{Body, Response, build_response};
 use super::{Http, scratch};
 
-/// Names the format of a backup. Older versions, which ignore most options, do not send it.
+/// Names the format of a backup. Version 0.4.0 relays a converted backup only if it has this.
 const FORMAT_HEADER: &str = "x-ringlite-backup-format";
 
 pub(super) async fn backup(
@@ -36,16 +35,7 @@ pub(super) async fn backup(
         return backup_here(http, context, &conversion, true).await;
     }
     let attempt = async || backup_here(http, context, &conversion, false).await;
-    let response = at_leader(http, context, database, request, attempt).await?;
-    let is_understood = response.headers().contains_key(FORMAT_HEADER)
-        || matches!(&conversion.format, Format::Binary)
-        || matches!(&conversion.format, Format::Sql { tables } if tables.is_empty());
-    if response.status() == StatusCode::OK && !is_understood {
-        let what = "the leader runs an older version, which ignores `tables`, `vacuum` and \
-                    `fmt=delete`: upgrade it, or add `noleader`";
-        return Err(internal(ffi::SQLITE_ERROR, what));
-    }
-    Ok(response)
+    at_leader(http, context, database, request, attempt).await
 }
 
 fn conversion(parameters: &Parameters) -> Result<Conversion> {

@@ -21,13 +21,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
-use ringlite_raft::FormatLevel;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
 use ringlite_runtime::executor;
-use ringlite_session::{
-    Attempted, BatchLevel, Failure, ShardClient, WriteId, only_disables_foreign_keys,
-};
+use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
 use ringlite_syntax::statement_text::{
     ends_transaction, first_keyword, is_script, is_single_select, may_commit,
 };
@@ -42,7 +39,7 @@ use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{Attempt, Attempts, CommitsNothing, Forwardable, HasPosition};
-use super::requests::{DEFAULT_DATABASE, RequestContext, format_level, route};
+use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
 
@@ -125,11 +122,8 @@ async fn try_serve(
     if !is_large && commits_nothing(&parsed) {
         request.parts.extensions.insert(CommitsNothing);
     }
-    if !is_large && may_lose_pragma(http, context, database, &parsed).await? {
-        return Err(Problem::pragma_needs_level());
-    }
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
-    let stateless = stateless(http, context, database, &parsed, key.is_some()).await?;
+    let stateless = Stateless::of(&parsed, key.is_some() || context.tag.is_some()).await;
     let id = match (key, &stateless) {
         (Some(key), Some(_)) => id_of_key(http, context, key, (database, b"hrana"), request).await,
         (Some(_), None) => return Err(Problem::key_has_no_effect()),
@@ -198,43 +192,6 @@ fn commits_nothing(parsed: &Parsed) -> bool {
         in_transaction &= !rolls_back;
     }
     true
-}
-
-/// The statements of a request that any leader runs with its write id.
-async fn stateless(
-    http: &Http,
-    context: &RequestContext,
-    database: &str,
-    parsed: &Parsed,
-    has_key: bool,
-) -> Result<Option<Stateless>, Problem> {
-    let found = Stateless::of(parsed, has_key || context.tag.is_some()).await;
-    if context.tag.is_some() || !found.as_ref().is_some_and(Stateless::needs_new_leader) {
-        return Ok(found);
-    }
-    let level = format_level(http, context, database).await?;
-    Ok(found.filter(|_| level >= FormatLevel::UNATTENDED))
-}
-
-/// Whether a request has only a `PRAGMA foreign_keys = OFF`, and would go to a leader that may be
-/// too old to leave a mark for it or to reject it.
-async fn may_lose_pragma(
-    http: &Http,
-    context: &RequestContext,
-    database: &str,
-    parsed: &Parsed,
-) -> Result<bool, Error> {
-    let [Request::Execute(only) | Request::Sequence(only), rest @ ..] = &parsed.requests[..] else {
-        return Ok(false);
-    };
-    let is_lone = matches!(rest, [] | [Request::Close])
-        && parsed.baton.is_none()
-        && (only.sql.as_ref()).is_some_and(|sql| only_disables_foreign_keys(&sql.0));
-    let is_leader = |shard: &Arc<ShardClient>| shard.leadership().is_serving();
-    if !is_lone || http.router.shard(database).is_some_and(is_leader) {
-        return Ok(false);
-    }
-    Ok(format_level(http, context, database).await? < FormatLevel::UNATTENDED)
 }
 
 /// A request with a valid body.

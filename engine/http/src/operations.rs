@@ -2,20 +2,15 @@
 
 use std::rc::Rc;
 
-use http_body_util::BodyExt as _;
-use hyper::body::Body as _;
-use hyper::{StatusCode, header};
 use ringlite_replica::{Error, Result};
 use ringlite_session::{ShardClient, WriteId};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
-use serde_json::Value;
 
 use super::Http;
-use super::bodies::SlicedBody;
 use super::relay::Forwardable;
 use super::requests::{RequestContext, error_response, route};
-use super::responses::{JSON, Response};
+use super::responses::Response;
 
 /// Checks a permission in a database, or in the cluster.
 pub(super) fn authorize(
@@ -66,24 +61,5 @@ pub(super) async fn at_leader(
     attempt: impl AsyncFn() -> Result<Response>,
 ) -> Result<Response> {
     let attempt = async |_| Ok(attempt().await?);
-    let response = route(http, context, (database, WriteId::None), request, attempt).await?;
-    let is_json = response
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|kind| kind == JSON);
-    if response.status() != StatusCode::OK || !is_json || response.body().is_end_stream() {
-        return Ok(response);
-    }
-    // A leader of an older version reports a failure as a result with the status 200.
-    let (head, body) = response.into_parts();
-    let body = body
-        .collect()
-        .await
-        .map_err(|_| Error::OutcomeUnknown)?
-        .to_bytes();
-    let json: Value = serde_json::from_slice(&body).unwrap_or_default();
-    match json["results"][0]["error"].as_str() {
-        Some(error) => Err(internal(ffi::SQLITE_ERROR, error)),
-        None => Ok(Response::from_parts(head, SlicedBody(body).boxed_unsync())),
-    }
+    route(http, context, (database, WriteId::None), request, attempt).await
 }

@@ -14,10 +14,8 @@ const POSITION_BYTES_MAX: usize = 48;
 
 /// Adds the position of all writes that this node has acknowledged, unless the response has one.
 pub(super) fn add(response: &mut Response, shard: &ShardClient) {
-    if response.status() == StatusCode::OK
-        && !response.headers().contains_key(POSITION)
-        && let Ok(position) = shard.positions().newest()
-    {
+    if response.status() == StatusCode::OK && !response.headers().contains_key(POSITION) {
+        let position = shard.positions().newest();
         let mut text = String::with_capacity(POSITION_BYTES_MAX);
         // Writing to a string never fails, and a position is valid in a header.
         let _ = write!(text, "{position}");
@@ -29,12 +27,8 @@ pub(super) fn add(response: &mut Response, shard: &ShardClient) {
 
 /// Records the position of a write that the leader has served for this node.
 pub(super) fn note(response: &Response, shard: &ShardClient) {
-    if response.status() == StatusCode::OK {
-        let text = response
-            .headers()
-            .get(POSITION)
-            .and_then(|at| at.to_str().ok());
-        let position = text.and_then(|text| text.parse::<Position>().ok());
-        shard.positions().acknowledge(position.map(|at| at.index()));
+    let header = response.headers().get(POSITION);
+    if let Some(position) = header.and_then(|at| at.to_str().ok()?.parse::<Position>().ok()) {
+        shard.positions().raise(position.index());
     }
 }

@@ -17,9 +17,8 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use ringlite_protocol::Principal;
-use ringlite_raft::FormatLevel;
 use ringlite_replica::{
-    BusyReason, Error,
+    Error,
     request::{Account, Batch, BatchUse, StatementResult},
 };
 use ringlite_runtime::executor;
@@ -29,9 +28,7 @@ use rusqlite::ffi;
 
 use super::relay::Forwardable;
 use super::request_body::UNCOPIED_BYTES_MAX;
-use super::requests::{
-    POLL_INTERVAL, RequestContext, database_of, error_response, format_level, json_response,
-};
+use super::requests::{POLL_INTERVAL, RequestContext, database_of, error_response, json_response};
 use super::responses::{Response, plain};
 use super::statements::{NO_STATEMENTS, Parsed};
 use super::{Http, merging, queries};
@@ -183,9 +180,6 @@ async fn admit(
     }
     let is_text = queries::is_text(&request);
     let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
-    if idempotency_key.is_some() {
-        check_keys_are_supported(http, context).await?;
-    }
     Ok(Queued {
         principal: context.principal.clone(),
         client: (context.account, context.address),
@@ -205,25 +199,6 @@ async fn admit(
         waiter: None,
         earlier_loss: None,
     })
-}
-
-/// The leader's rejection of an idempotency key would come after the response, and lose the write.
-/// A level that allows keys must therefore be committed.
-async fn check_keys_are_supported(http: &Http, context: &RequestContext) -> Result<(), Response> {
-    let (database, started) = (database_of(&context.parameters), Instant::now());
-    while !(http.router.shard(database)).is_some_and(|shard| shard.records_write_ids()) {
-        let level = format_level(http, context, database).await;
-        if level.map_err(|error| error_response(&error))? < FormatLevel::WRITE_IDS {
-            let reason = "Idempotency-Key with queue needs a cluster at format level 6: upgrade \
-                          all members, or omit the header";
-            return Err(plain(StatusCode::BAD_REQUEST, reason));
-        }
-        if started.elapsed() >= context.parameters.timeout() {
-            return Err(error_response(&Error::busy(BusyReason::FormatLevelRising)));
-        }
-        executor::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
 
 /// Rejects a write early if the leader is known to deny it. The leader checks again.

@@ -22,7 +22,6 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
-use ringlite_node::shard::link::Path;
 use ringlite_protocol::Principal;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
@@ -33,11 +32,12 @@ use super::responses::{Body, Response};
 use super::{Http, origins, positions};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
-/// another node. All versions send it.
+/// another node.
 pub(super) const NO_LEADER: &str = "leader not found";
 /// The same for a request with a write id that may have committed.
 pub(super) const IN_DOUBT: &str = "leadership lost: retry with the same write id";
-/// In a relayed request: its write id. In the response to one: this node understands write ids.
+/// The write id of a relayed request. Version 0.4.0 sends one on a connection of its own only after
+/// it has seen this header in a response.
 pub(super) const WRITE_TAG: &str = "x-ringlite-write";
 /// The header that names the user of a relayed request. It is trusted only from cluster members.
 pub(super) const FORWARDED: &str = "x-ringlite-for";
@@ -95,13 +95,11 @@ pub(super) struct Relayed<'a> {
     pub(super) tag: Option<WriteTag>,
     /// Whether an earlier attempt may have committed.
     pub(super) is_retry: bool,
-    /// Whether the tag stands for the client's idempotency key.
-    pub(super) has_key: bool,
 }
 
 impl Relayed<'_> {
     /// The head of the request to the leader at `address`.
-    fn head(&self, address: &str, knows_tags: bool) -> Attempted<Parts> {
+    fn head(&self, address: &str) -> Attempted<Parts> {
         let (original, mut head) = (&self.request.parts, head_for(self.principal, address)?);
         (head.method, head.uri) = (original.method.clone(), original.uri.clone());
         for name in ["content-type", origins::NO_CREATE] {
@@ -112,7 +110,7 @@ impl Relayed<'_> {
         if let Some(attempts) = original.extensions.get::<Attempts>() {
             attempts.begin(&mut head.headers);
         }
-        if let Some(tag) = self.tag.filter(|_| knows_tags) {
+        if let Some(tag) = self.tag {
             let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));
             (head.headers).insert(WRITE_TAG, hex.expect("digits are valid in a header"));
         }
@@ -152,8 +150,6 @@ fn check_executed(response: Response, body: &[u8]) -> Attempted<Response> {
 /// How much of a request has been sent. A leader runs none before it has the whole body.
 #[derive(Default)]
 struct Progress {
-    /// Whether the leader was sent a write id that it understands.
-    has_tag: Cell<bool>,
     is_started: Cell<bool>,
     unsent_bytes: Arc<AtomicUsize>,
 }
@@ -164,10 +160,10 @@ impl Progress {
     }
 
     /// What a missing response means at this point.
-    fn failure(&self, request: &Forwardable) -> Failure {
-        match self.is_sent() && !request.only_reads() {
+    fn failure(&self, relayed: &Relayed<'_>) -> Failure {
+        match self.is_sent() && !relayed.request.only_reads() {
             false => Failure::NotExecuted,
-            true if self.has_tag.get() => Error::OutcomeUnknown.into(),
+            true if relayed.tag.is_some() => Error::OutcomeUnknown.into(),
             true => Failure::Final(Error::OutcomeUnknown),
         }
     }
@@ -186,24 +182,22 @@ pub(super) async fn send(
         loop {
             executor::sleep(shard.leadership().former_leader_grace()).await;
             let leader = shard.leadership().leader();
-            let can_retry = leader.is_some() && progress.has_tag.get() && shard.records_write_ids();
+            let can_retry = leader.is_some() && relayed.tag.is_some();
             if leader.is_some_and(|leader| leader.address == address) {
                 led_at = Instant::now();
             } else if can_retry
-                || matches!(progress.failure(request), Failure::NotExecuted)
+                || matches!(progress.failure(relayed), Failure::NotExecuted)
                 || led_at.elapsed() >= FORMER_LEADER_TIME_MAX
             {
-                return Err(progress.failure(request));
+                return Err(progress.failure(relayed));
             }
         }
     };
     let exchange = async {
-        match shard.path() {
-            Path::Link(link) if uses_link(request) => {
-                link::exchange(&link, address, relayed, &progress).await
-            }
-            Path::None => Err(Failure::NotExecuted),
-            _ => Box::pin(connections::exchange(http, address, relayed, &progress)).await,
+        let link = shard.link().ok_or(Failure::NotExecuted)?;
+        match uses_link(request) {
+            true => link::exchange(&link, address, relayed, &progress).await,
+            false => Box::pin(connections::exchange(http, address, relayed, &progress)).await,
         }
     };
     let response = exchange.or(lost).await?;

@@ -3,12 +3,11 @@
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
 use ringlite_protocol::Principal;
-use ringlite_raft::FormatLevel;
 use ringlite_replica::request::{Account, WriteTag};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_runtime::executor;
@@ -25,7 +24,7 @@ use super::results;
 /// The database of requests without a `database` parameter.
 pub(super) const DEFAULT_DATABASE: &str = "main.db";
 /// The header that names the node that served the request.
-pub(super) const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
+const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 /// The polling interval while waiting for a leader or another state change.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -67,26 +66,6 @@ impl RequestContext {
     }
 }
 
-/// The format level of a database's shard. A node that is starting waits for it, as for a leader.
-pub(super) async fn format_level(
-    http: &Http,
-    context: &RequestContext,
-    database: &str,
-) -> Result<FormatLevel, Error> {
-    let started = Instant::now();
-    loop {
-        if let Some(shard) = http.node.shards.of(database)
-            && let Some(level) = shard.format_level().await
-        {
-            return Ok(level);
-        }
-        if started.elapsed() >= context.parameters.timeout() || http.node.has_stopped() {
-            return Err(Error::NotLeader { leader: None });
-        }
-        executor::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Serves a request with `attempt` on this node, or relays it to the leader of a database's shard.
 pub(super) async fn route(
     http: &Rc<Http>,
@@ -124,7 +103,6 @@ pub(super) async fn route(
                         principal: &context.principal,
                         tag: route.tag(shard),
                         is_retry: route.is_in_doubt(),
-                        has_key: matches!(id, WriteId::Key(_)),
                     };
                     // Boxed, so that the future of a request that is served here stays small.
                     Box::pin(relay::send(http, shard, &leader.address, &relayed)).await

@@ -19,7 +19,7 @@ use ringlite_runtime::executor;
 use super::placement::Arrival;
 use super::{Http, connection};
 
-/// How long other nodes get to close their connections. Older versions never do.
+/// How long other nodes get to close their connections.
 const PEER_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long clients get to receive their responses.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);

@@ -404,10 +404,7 @@ impl ForcedRecovery {
             ClusterSettings::decode(self.configuration.settings()).unwrap_or_default();
         settings.managed = Some(true);
         // A spare has no log, and so no format level.
-        let level = self
-            .configuration
-            .format_level()
-            .max(FormatLevel::UNATTENDED);
+        let level = self.configuration.format_level().max(FormatLevel::SETTINGS);
         let configuration = Configuration::new(members)
             .map_err(|error| impossible(&root, error.to_string()))?
             .with_format_level(level)

@@ -161,7 +161,7 @@ fn take_databases(from: &mut &[u8], count: u32, version: u32) -> Option<Vec<Data
     (0..count).map(take).collect()
 }
 
-/// The lowest version that can hold these, so that older releases can still read it.
+/// The lowest version that can hold these. Format level 10 allows no other.
 fn version_for(databases: &[DatabaseFile], writes: &[u8]) -> u32 {
     let has_flags = (databases.iter()).any(|it| it.digest.is_some() || it.is_incomplete);
     match writes {

@@ -172,7 +172,7 @@ async fn consider(
 ) -> Result<(), StorageError> {
     let (address, cluster) = (&invitation.address, Some(invitation.cluster));
     let lineage = lineage::fetch(directory.identity(), address, cluster, transport).await;
-    // The source of an import has every committed entry, and older versions report no lineage.
+    // The source of an import has every committed entry, and no lineage.
     let is_safe =
         !pending.is_requested || lineage.is_some_and(|it| it.is_empty() || it.covers(pending.log));
     if !is_safe && is_early {

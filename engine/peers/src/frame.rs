@@ -3,16 +3,13 @@
 //! ```text
 //! leader                                  member
 //!   Offer: the snapshot's head     ->
-//!                                  <-     Resume: the position      (or Done, or Refused)
-//!   Chunk, Chunk, FileEnd, ...     ->
-//!                                  <-     Received, Received, ...
+//!                                  <-     Compare: the position     (or Done, Refused, NoSpace)
+//!                                  <-     Hashes, ahead of the transfer
+//!   Delta, Delta, FileEnd, ...     ->
+//!                                  <-     Received, Hashes, ...
 //!   End: the targets               ->
 //!                                  <-     Done                      (or Refused)
 //! ```
-//!
-//! If both nodes understand format level 5, the member responds with Compare instead of Resume and
-//! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk. From
-//! level 10, an offer states the size of the databases, and the member may respond with NoSpace.
 //!
 //! ```text
 //! a node with corrupt pages                another node
@@ -53,15 +50,6 @@ const REASON_BYTES_MAX: usize = 1 << 10;
 pub enum Frame {
     /// The head of the snapshot, which lists its contents.
     Offer(SnapshotHead),
-    /// The next bytes of a file.
-    Chunk {
-        /// The file's number.
-        file: u32,
-        /// The offset of the data in the file.
-        offset: u64,
-        /// The data.
-        bytes: Bytes,
-    },
     /// The end of a file.
     FileEnd {
         /// The file's number.
@@ -79,8 +67,6 @@ pub enum Frame {
         /// The targets of the databases after their files were read, in order.
         targets: Vec<LogIndex>,
     },
-    /// The position from which the member needs the files.
-    Resume(Position),
     /// Acknowledges the data that has arrived on this connection.
     Received {
         /// The total bytes of files, counted after expansion.
@@ -111,7 +97,7 @@ pub enum Frame {
         /// The requested pages that the node has.
         pages: Vec<(PageNumber, Bytes)>,
     },
-    /// As [`Frame::Resume`], and the member will send hashes.
+    /// The position from which the member needs the files, and sends hashes.
     Compare(Position),
     /// The hashes of consecutive blocks of the member's own file.
     Hashes {
@@ -175,22 +161,13 @@ impl Frame {
         let mut out = begin(self.type_byte());
         match self {
             Frame::Offer(head) => put_offer(&mut out, head),
-            Frame::Chunk {
-                file,
-                offset,
-                bytes,
-            } => {
-                out.put_u32_le(*file);
-                out.put_u64_le(*offset);
-                out.put_slice(bytes);
-            }
             Frame::FileEnd { file, bytes } => {
                 out.put_u32_le(*file);
                 out.put_u64_le(*bytes);
             }
             Frame::FileGone { file } => out.put_u32_le(*file),
             Frame::End { targets } => out.extend(targets.iter().flat_map(|it| it.0.to_le_bytes())),
-            Frame::Resume(at) | Frame::Compare(at) => put_position(&mut out, *at),
+            Frame::Compare(at) => put_position(&mut out, *at),
             Frame::Hashes {
                 at,
                 is_last,
@@ -239,11 +216,9 @@ impl Frame {
     fn type_byte(&self) -> u8 {
         match self {
             Frame::Offer(head) if head.bytes == 0 => 1,
-            Frame::Chunk { .. } => 2,
             Frame::FileEnd { .. } => 3,
             Frame::FileGone { .. } => 4,
             Frame::End { .. } => 5,
-            Frame::Resume(_) => 6,
             Frame::Received { .. } => 7,
             Frame::Done => 8,
             Frame::Refused { .. } => 9,
@@ -332,11 +307,6 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
 fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameError>> {
     let frame = match type_byte {
         1 => Frame::Offer(take_head(&mut body)?),
-        2 => Frame::Chunk {
-            file: body.try_get_u32_le().ok()?,
-            offset: body.try_get_u64_le().ok()?,
-            bytes: body.split_off(0),
-        },
         3 => Frame::FileEnd {
             file: body.try_get_u32_le().ok()?,
             bytes: body.try_get_u64_le().ok()?,
@@ -351,7 +321,6 @@ fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameErro
             }
             Frame::End { targets }
         }
-        6 => Frame::Resume(take_position(&mut body)?),
         7 => Frame::Received {
             bytes: body.try_get_u64_le().ok()?,
         },

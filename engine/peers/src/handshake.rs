@@ -14,8 +14,8 @@ pub const PEER_MAGIC: [u8; 8] = *b"RNGLPEER";
 pub const HELLO_BYTES: usize = 352;
 
 /// The peer protocol version that corresponds to a format level. A node supports the versions from
-/// the level that its cluster has reached to the highest level that it understands. So a node that
-/// is too old finds no common version, whichever side connects, even if it predates format levels.
+/// the level that its cluster has reached, at least the oldest that it serves, to the highest level
+/// that it understands. So a node that is too old finds no common version, whichever side connects.
 pub(crate) const fn version_at(level: FormatLevel) -> u16 {
     level.0.saturating_add(1)
 }
@@ -162,8 +162,7 @@ pub struct Hello {
     /// For how many milliseconds after a leader's message the sender rejects votes for another
     /// node; 0 without leases.
     pub lease_promise_ms: u32,
-    /// The sender was built without change capture. Set only in a response to a node that supports
-    /// [`FormatLevel::UNATTENDED`].
+    /// The sender was built without change capture. Set only in a response.
     pub lacks_capture: bool,
     /// The sender's `HOST:PORT`, of at most [`ADDRESS_BYTES_MAX`] bytes, or empty. Messages for the
     /// sender go there, even if the log has another address.
@@ -307,7 +306,7 @@ impl Hello {
         let level = version_min.saturating_sub(1);
         format!(
             "{whose} version of Ringlite does not support format level {level}, which the cluster \
-             has reached (upgrade {outdated})"
+             needs (upgrade {outdated}, and omit --format-level-max)"
         )
     }
 }
@@ -359,12 +358,12 @@ mod tests {
         assert_eq!(newer.format_level_max(), FormatLevel(1));
         let reason = older.reason(&newer);
         assert!(
-            reason.starts_with("its version") && reason.ends_with("(upgrade it)"),
+            reason.starts_with("its version") && reason.contains("(upgrade it,"),
             "{reason}"
         );
         let reason = newer.reason(&older);
         assert!(
-            reason.starts_with("this node's") && reason.ends_with("(upgrade this node)"),
+            reason.starts_with("this node's") && reason.contains("(upgrade this node,"),
             "{reason}"
         );
         assert!(reason.contains("format level 1"), "{reason}");

@@ -29,7 +29,6 @@ pub(super) struct Inbox {
     received: BytesMut,
     /// The data of fragments.
     reassembled: BytesMut,
-    has_keepalive: bool,
     probe: Timing,
     /// The verdict on the last probe, until it is taken.
     verdict: Option<Reply>,
@@ -45,11 +44,6 @@ impl Inbox {
             received: BytesMut::with_capacity(capacity),
             ..Self::default()
         }
-    }
-
-    /// Whether the sender uses keepalives.
-    pub(super) fn has_keepalive(&self) -> bool {
-        self.has_keepalive
     }
 
     /// Records that all data that has arrived has been received.
@@ -75,8 +69,9 @@ impl Inbox {
         while let Some((header, body)) = next_frame(&mut self.received)? {
             measured.speed.frame_complete(body.len());
             if header == KEEPALIVE {
-                self.has_keepalive = true;
-            } else if probe::is_probe(&header) {
+                continue;
+            }
+            if probe::is_probe(&header) {
                 self.verdict = Some(self.probe.end(body.len()));
             } else if fragment::is_fragment(&header) {
                 has_fragment = true;
@@ -121,7 +116,7 @@ impl Inbox {
     }
 
     /// A leader whose data keeps arriving is alive, even if its heartbeats are stuck after that
-    /// data: in a proxy, on a link that has just become slow, or because it is an older version.
+    /// data: in a proxy, or on a link that has just become slow.
     ///
     /// The substitute is a valid heartbeat of that term. Its round confirms no read and no lease,
     /// and its commit index does not make the data count as fresh.

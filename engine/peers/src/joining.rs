@@ -6,15 +6,19 @@
 
 use std::time::Duration;
 
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::NodeId;
 use ringlite_replica::{ClusterSettings, SHARDS_MAX, request::MemberRequest};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_log::{Identity, KnownMember};
-use ringlite_protocol::{FailureCode, Request};
+use ringlite_protocol::Request;
 use ringlite_runtime::executor;
 use ringlite_runtime::transport::Transport;
 
+use super::old_cluster;
+
+const SQLITE_ERROR: u64 = 1;
+const SQLITE_CONSTRAINT: u64 = 19;
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long one search for the leader may take.
 const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,26 +123,16 @@ pub async fn introduce(
     transport: &Transport,
 ) -> Result<Identity, ClientError> {
     let request = introduction.request(identity);
-    let is_read_replica = introduction.is_read_replica == Some(true);
-    let (nodes, transport) = (nodes.to_vec(), transport.clone());
-    let response = executor::unblock(move || {
-        let options = ClientOptions {
-            find_leader_timeout: FIND_LEADER_TIMEOUT,
-            connect_timeout: FIND_LEADER_TIMEOUT,
-            request_timeout: REQUEST_TIMEOUT,
-        };
-        // A leader at its limit of clients rejects the usual greeting, but accepts a join.
-        let direct =
-            |address: &str| Client::dial_to(address, options.clone(), transport.clone()).ok();
-        let named_by = |node: &String| direct(&direct(node)?.leader().ok()??.address);
-        let mut leader = Client::dial(&nodes, options.clone(), transport.clone())
-            .or_else(|error| nodes.iter().find_map(named_by).ok_or(error))?;
-        if is_read_replica {
-            check_read_replicas(&mut leader)?;
-        }
-        leader.join(&request)
-    });
-    let joined = response.await?;
+    let mut leader = find_leader(nodes.to_vec(), transport.clone()).await?;
+    if identity.cluster.is_none() {
+        let voters = [leader.address().to_owned()];
+        let checked = old_cluster::check(identity, &introduction.address, voters, transport).await;
+        checked.map_err(|message| ClientError::Failure {
+            code: SQLITE_ERROR,
+            message,
+        })?;
+    }
+    let joined = executor::unblock(move || leader.join(&request)).await?;
     let mut identity = identity.clone();
     identity.node = joined.id;
     identity.cluster = Some(joined.cluster);
@@ -155,28 +149,25 @@ pub async fn introduce(
     Ok(identity)
 }
 
-/// An older leader, now or later, could let a read replica vote. The error is a temporary one,
-/// because a new cluster needs a moment to reach the level.
-fn check_read_replicas(leader: &mut Client) -> Result<(), ClientError> {
-    let (reached, needed) = (
-        leader.node_status()?.first.format_level,
-        FormatLevel::FOLLOWER_READS,
-    );
-    if reached >= Some(needed.0) {
-        return Ok(());
-    }
-    Err(ClientError::Failure {
-        code: FailureCode::Busy as u64,
-        message: format!(
-            "--read-replica needs format level {needed}: run all members with this version, and \
-             without --format-level-max"
-        ),
-    })
+async fn find_leader(nodes: Vec<String>, transport: Transport) -> Result<Client, ClientError> {
+    let options = ClientOptions {
+        find_leader_timeout: FIND_LEADER_TIMEOUT,
+        connect_timeout: FIND_LEADER_TIMEOUT,
+        request_timeout: REQUEST_TIMEOUT,
+    };
+    let search = executor::unblock(move || {
+        // A leader at its limit of clients rejects the usual greeting, but accepts a join.
+        let direct =
+            |address: &str| Client::dial_to(address, options.clone(), transport.clone()).ok();
+        let named_by = |node: &String| direct(&direct(node)?.leader().ok()??.address);
+        Client::dial(&nodes, options.clone(), transport.clone())
+            .or_else(|error| nodes.iter().find_map(named_by).ok_or(error))
+    });
+    search.await
 }
 
 /// Whether another node has joined with this directory's incarnation. A new one can succeed.
 pub fn is_incarnation_taken(error: &ClientError) -> bool {
-    const SQLITE_CONSTRAINT: u64 = 19;
     matches!(
         error,
         ClientError::Failure {

@@ -30,6 +30,7 @@ pub mod invitation;
 pub mod joining;
 pub mod lineage;
 pub mod link;
+pub mod old_cluster;
 pub mod other_cluster;
 mod outbox;
 pub mod pacer;
@@ -230,13 +231,10 @@ impl Peers {
         &self.recovered
     }
 
-    /// Records whether the peer that accepted a link has change capture. Older versions do not
-    /// report it.
+    /// Records whether the peer that accepted a link has change capture.
     fn record_capture(&self, welcome: &Hello) {
-        if welcome.format_level_max() >= FormatLevel::UNATTENDED {
-            let report = (welcome.sender, !welcome.lacks_capture);
-            self.capture_reports.borrow_mut().push(report);
-        }
+        let report = (welcome.sender, !welcome.lacks_capture);
+        self.capture_reports.borrow_mut().push(report);
     }
 
     /// Takes the new reports of whether each peer has change capture.
@@ -453,7 +451,7 @@ impl Peers {
             self.homes.borrow().get(&target_incarnation).copied()
         };
         Hello {
-            version_min: version_at(self.format_level.get()),
+            version_min: version_at(self.format_level.get().max(FormatLevel::OLDEST_SERVED)),
             cluster: self.cluster(),
             address: self.address.clone(),
             target_incarnation,
@@ -513,8 +511,7 @@ impl Peers {
         Hello {
             verdict,
             home: self.identity.home,
-            lacks_capture: !self.has_capture
-                && request.format_level_max() >= FormatLevel::UNATTENDED,
+            lacks_capture: !self.has_capture,
             ..response
         }
     }
@@ -621,7 +618,7 @@ impl Peers {
 /// The hello for `target`, with only the fields that follow from `identity`.
 fn hello(identity: &Identity, target: NodeId, purpose: Purpose) -> Hello {
     Hello {
-        version_min: version_at(FormatLevel::default()),
+        version_min: version_at(FormatLevel::OLDEST_SERVED),
         version_max: version_at(identity.format_level_max),
         purpose,
         verdict: Verdict::None,

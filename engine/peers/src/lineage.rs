@@ -37,8 +37,8 @@ fn ancestor_in(response: &Hello) -> Option<LogEnd> {
     exists.then(|| LogEnd::new(response.target.0, last))
 }
 
-/// The lineage of the node at `address`, which is empty for an older version. Returns `None` if the
-/// node is unreachable, or not in `cluster`.
+/// The lineage of the node at `address`. Returns `None` if the node is unreachable, or not in
+/// `cluster`.
 pub async fn fetch(
     identity: &Identity,
     address: &str,

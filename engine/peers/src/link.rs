@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncRead as _, AsyncReadExt as _};
-use ringlite_raft::{FormatLevel, Message, NodeId};
+use ringlite_raft::{Message, NodeId};
 use ringlite_replica::NodeAddress;
 use rustix::net::sockopt;
 
@@ -40,10 +40,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// nothing. A peer that stalls this long with a full buffer also loses the link, which costs a
 /// reconnect.
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
-/// Peers that understand this format level understand keepalives.
-const KEEPALIVE_LEVEL: FormatLevel = FormatLevel(4);
-/// Those that understand this one also understand probes.
-const PROBE_LEVEL: FormatLevel = FormatLevel::CONTENT_DIGESTS;
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// This many consecutive keepalives without an acknowledgement end the connection. Counting them
 /// instead of measuring time avoids blaming the link for a stall of this node.
@@ -208,16 +204,10 @@ impl PeerLink {
                     if outage.is_logged {
                         info!("{} is reachable again", self.peer);
                     }
-                    let understood = response.format_level_max();
-                    self.outbox
-                        .replace(Outbox::new(understood >= FormatLevel::COMPRESSION));
-                    let allows_probes = understood >= PROBE_LEVEL && !peers.is_metered.get();
-                    self.prober.borrow_mut().connected(allows_probes);
+                    self.outbox.take();
+                    self.prober.borrow_mut().connected(!peers.is_metered.get());
                     self.connected.set(true);
-                    let (written, watched) = (
-                        self.write_all(&stream, peers),
-                        self.watch(&stream, understood),
-                    );
+                    let (written, watched) = (self.write_all(&stream, peers), self.watch(&stream));
                     let ended = futures_lite::future::or(written, watched).await;
                     self.connected.set(false);
                     self.outbox.take();
@@ -324,7 +314,7 @@ impl PeerLink {
     /// Waits until the peer closes the connection, or it is dead. Otherwise a node that has nothing
     /// to send to a peer would notice only by losing its next messages, such as those of an
     /// election.
-    async fn watch(&self, mut stream: &Stream, understood: FormatLevel) -> std::io::Result<()> {
+    async fn watch(&self, mut stream: &Stream) -> std::io::Result<()> {
         let unacknowledged = Cell::new(0);
         let closed = async {
             let mut replies = [0; 16];
@@ -336,9 +326,6 @@ impl PeerLink {
             }
             Ok(())
         };
-        if understood < KEEPALIVE_LEVEL {
-            return closed.await;
-        }
         let dead = async {
             while unacknowledged.replace(unacknowledged.get() + 1) < UNACKNOWLEDGED_KEEPALIVES_MAX {
                 self.outbox.borrow_mut().push_raw(&KEEPALIVE);
@@ -411,20 +398,15 @@ async fn receive_all(
 ) {
     let mut inbox = Inbox::new(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
-    let mut acknowledge_at = None;
+    let mut acknowledge_at = Instant::now();
     while let Ok(bytes @ 1..) = read(stream, &mut chunk, &mut inbox).await {
         if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut deliver) {
             warn!("node {from} sent an invalid message, closing the link: {error}");
             break;
         }
-        // An older node sends no keepalives, and would treat an acknowledgement as the end of the
-        // link.
-        if acknowledge_at.is_none() && inbox.has_keepalive() {
-            acknowledge_at = Some(Instant::now());
-        }
         let verdict = inbox.take_verdict();
-        if verdict.is_some() || acknowledge_at.is_some_and(|at| at <= Instant::now()) {
-            acknowledge_at = Some(Instant::now() + ACKNOWLEDGE_EVERY);
+        if verdict.is_some() || acknowledge_at <= Instant::now() {
+            acknowledge_at = Instant::now() + ACKNOWLEDGE_EVERY;
             let reply = is_metered.then_some(Reply::Metered).or(verdict);
             // After a failure, the next reads return what has arrived and then the end.
             drop((stream.write_all(&[reply.unwrap_or(Reply::Alive) as u8])).await);

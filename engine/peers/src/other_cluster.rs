@@ -4,7 +4,7 @@
 //! A node that wants to move first asks its target to stay. It asks only while it has given no such
 //! promise itself, and gives none while it asks. So its target does not move too, however the nodes
 //! name each other. Two that ask at the same moment reject each other, and retry after random
-//! pauses. Older versions never move, and their ordinary response counts as a promise.
+//! pauses.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -30,8 +30,6 @@ struct Queued {
 /// The queues of one connection.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// Whether the peer understands fragments. Otherwise only whole frames can be overtaken.
-    has_fragments: bool,
     /// The data for the next write.
     ready: Vec<u8>,
     bulk: VecDeque<Queued>,
@@ -49,13 +47,6 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(has_fragments: bool) -> Self {
-        Self {
-            has_fragments,
-            ..Self::default()
-        }
-    }
-
     /// Queues a message.
     pub(super) fn push(&mut self, shard: u32, message: &Message) {
         if message.term() > self.leader_term {
@@ -71,7 +62,6 @@ impl Outbox {
             return;
         }
         if let Some(oldest) = self.bulk.front()
-            && self.has_fragments
             && matches!(message, Message::Heartbeat { .. })
         {
             // Otherwise the heartbeat would make the peer's data count as fresh.
@@ -119,7 +109,7 @@ impl Outbox {
     /// Adds about `allowance` bytes of bulk data to the next write. The unused allowance becomes
     /// credit for later messages.
     pub(super) fn release(&mut self, allowance: usize, is_slow: bool, now: Instant) {
-        self.compresses = is_slow && self.has_fragments;
+        self.compresses = is_slow;
         let start = self.ready.len();
         let end = start + allowance;
         while self.ready.len() < end
@@ -131,7 +121,7 @@ impl Outbox {
                 && bytes <= capacity
                 && !self.should_compress(bytes)
                 && now - first.since <= UNREPORTED_DELAY_MAX;
-            if is_whole || !self.has_fragments {
+            if is_whole {
                 self.ready.extend_from_slice(&first.frame);
             } else if !self.release_fragment(&first, capacity, now) {
                 self.bulk.push_front(first);

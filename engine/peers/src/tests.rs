@@ -94,24 +94,25 @@ fn nodes_of_this_cluster_are_accepted_but_not_with_another_directory() {
 
 #[test]
 fn a_node_below_the_format_level_is_rejected_in_both_directions() {
-    let peers = peers();
-    let mut older = identity(2, &three());
-    older.format_level_max = FormatLevel(0);
-    let older = Peers::new(older, "host:2".into(), 0, Transport::default());
-    let request_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
-    assert_eq!(verdict(&peers, &request_of(&older, 1)), Verdict::Accepted);
-    assert_eq!(verdict(&older, &request_of(&peers, 2)), Verdict::Accepted);
-    assert!(peers.set_format_level(FormatLevel(1)));
-    assert!(!peers.set_format_level(FormatLevel(1)));
-    assert_eq!(
-        verdict(&peers, &request_of(&older, 1)),
-        Verdict::NoCommonVersion
-    );
-    assert_eq!(
-        verdict(&older, &request_of(&peers, 2)),
-        Verdict::NoCommonVersion
-    );
-    assert_eq!(verdict(&peers, &request(2)), Verdict::Accepted);
+    let up_to = |id, level| {
+        let mut identity = identity(id, &three());
+        identity.format_level_max = FormatLevel(level);
+        Peers::new(identity, format!("host:{id}"), 0, Transport::default())
+    };
+    let verdicts = |one: &Peers, two: &Peers| {
+        let request_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
+        [
+            verdict(one, &request_of(two, 1)),
+            verdict(two, &request_of(one, 2)),
+        ]
+    };
+    let (newer, rejected) = (up_to(1, 11), [Verdict::NoCommonVersion; 2]);
+    assert_eq!(verdicts(&newer, &up_to(2, 9)), rejected);
+    assert_eq!(verdicts(&newer, &up_to(2, 10)), [Verdict::Accepted; 2]);
+    assert!(newer.set_format_level(FormatLevel(11)));
+    assert!(!newer.set_format_level(FormatLevel(11)));
+    assert_eq!(verdicts(&newer, &up_to(2, 10)), rejected);
+    assert_eq!(verdicts(&newer, &up_to(2, 11)), [Verdict::Accepted; 2]);
 }
 
 #[test]

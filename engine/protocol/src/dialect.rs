@@ -5,7 +5,7 @@
 //! also lists the kinds of its columns, after the end marker.
 //!
 //! A client requests the extension with [`OPEN_EXTENDED`], in OPEN or READ. The server confirms it
-//! in the header of each response. dqlite and older nodes ignore the flag and confirm nothing.
+//! in the header of each response. dqlite ignores the flag and confirms nothing.
 
 use super::FRAME_HEADER_BYTES;
 use super::open_flags::OPEN_EXTENDED;

@@ -102,8 +102,8 @@ pub enum WireError {
     },
     /// A TEXT parameter contains a NUL, and the server would truncate it.
     #[error(
-        "a TEXT parameter contains a NUL character, which this version of the server cannot \
-         receive; upgrade it, or pass a BLOB and use CAST(? AS TEXT)"
+        "a TEXT parameter contains a NUL character, which this server cannot receive; pass a \
+         BLOB and use CAST(? AS TEXT)"
     )]
     NulUnsupported,
     /// An unknown request type.

@@ -8,7 +8,7 @@ use super::{
     request::{Request, kind},
 };
 
-/// The word of a STATUS that requests the statement totals. Older nodes ignore it.
+/// The word of a STATUS that requests the statement totals.
 const WITH_TOTALS: u64 = 1;
 
 /// Writes the body of a request that dqlite does not have.
@@ -73,7 +73,6 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             put_u64(out, *staleness_max_ms);
             put_text(out, database);
             put_text(out, sql);
-            // Older nodes ignore what follows the last field that they know.
             if *level & !CODE_MASK != 0 {
                 put_u64(out, *level & !CODE_MASK);
             }
@@ -204,6 +203,7 @@ fn decode_read(body: &mut BodyReader<'_>) -> Result<Request, WireError> {
     })
 }
 
+/// A node that is too old sends fewer fields. It has to get a rejection that names the remedy.
 fn decode_join(body: &mut BodyReader<'_>) -> Result<Request, WireError> {
     let join = Request::Join {
         id: body.u64("the id of the node")?,

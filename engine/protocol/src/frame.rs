@@ -61,8 +61,8 @@ impl FrameHeader {
         [b0, b1, b2, b3, self.kind, self.schema, 0, 0]
     }
 
-    /// Marks an encoded request, so that the server sends typed errors from then on. dqlite and
-    /// older nodes ignore the mark.
+    /// Marks an encoded request, so that the server sends typed errors from then on. dqlite
+    /// ignores the mark.
     #[doc(hidden)]
     pub fn announce_typed_errors(request: &mut [u8]) {
         request[REQUEST_FLAGS_AT] |= TYPED_ERRORS;
@@ -101,7 +101,7 @@ pub fn set_transaction_state(response: &mut [u8], state: TransactionState) {
 }
 
 /// The transaction state in a response's header. Returns `None` if the client has not requested it,
-/// or the server is an older one.
+/// or the server is dqlite.
 pub fn transaction_state_of(header: [u8; FRAME_HEADER_BYTES]) -> Option<TransactionState> {
     match header[TRANSACTION_AT] {
         1 => Some(TransactionState::None),

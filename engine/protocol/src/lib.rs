@@ -23,13 +23,13 @@ mod extended_requests;
 mod frame;
 pub mod link;
 mod open_flags;
-mod pool;
 pub mod position;
 mod principal;
 pub mod read_level;
 mod request;
 mod response;
 mod session_report;
+mod session_request;
 pub mod status;
 mod time_text;
 mod trailer;
@@ -44,15 +44,15 @@ pub use frame::transaction_state_of;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub use open_flags::OPEN_EXISTING;
 pub use open_flags::{
-    OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER, OPEN_TRANSACTION_STATE, flags_of,
-    options_of,
+    OPEN_DECLARED_TYPES, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
+    OPEN_TRANSACTION_STATE, flags_of, options_of,
 };
-pub use pool::{CODE_EXPIRED, CODE_NOT_COMMITTED, PoolId, PoolRequest};
 pub use principal::{Password, Principal};
 pub use request::{
     Request, VFS_NAME, encode_execute, encode_execute_sql, encode_query, encode_query_sql,
 };
 pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_around, encode_rows};
+pub use session_request::{CODE_EXPIRED, CODE_NOT_COMMITTED, SessionRequest};
 pub use time_text::is_time;
 pub use trailer::Trailer;
 pub use tuple::PARAMETERS_MAX;

@@ -1,4 +1,4 @@
-//! Ringlite's flags of OPEN. dqlite and older nodes ignore them.
+//! Ringlite's flags of OPEN. dqlite ignores them.
 
 use std::num::NonZeroU16;
 
@@ -31,7 +31,7 @@ pub const OPEN_EXTENDED: u64 = 1 << 38;
 pub const OPEN_TRAILER: u64 = 1 << 39;
 
 /// Column names must end with their declared types.
-const OPEN_DECLARED_TYPES: u64 = 1 << 40;
+pub const OPEN_DECLARED_TYPES: u64 = 1 << 40;
 
 /// Trailers and the responses of a link must include the session's report. Version 0.4.0 has none.
 pub const OPEN_REPORT: u64 = 1 << 41;

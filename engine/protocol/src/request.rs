@@ -56,7 +56,7 @@ pub(super) mod kind {
     pub(crate) const LOG_IN: u8 = 0x99;
     pub(crate) const ACT_FOR: u8 = 0x9a;
     pub(crate) const STOP_WRITER: u8 = 0x9b;
-    pub(crate) const POOL: u8 = 0x9c;
+    pub(crate) const SESSION: u8 = 0x9c;
     pub(crate) const STOP_STATEMENT: u8 = 0x9d;
     pub(crate) const PRIORITIZE: u8 = 0x9e;
     pub(crate) const READ: u8 = 0x82;
@@ -260,7 +260,7 @@ pub enum Request {
         /// Its id in the status.
         id: u64,
     },
-    /// 0x81, Ringlite: the node's status with its statement totals, which older nodes omit.
+    /// 0x81, Ringlite: the node's status with its statement totals.
     StatusWithTotals,
     /// 0x9e, Ringlite: store a member's leader priority.
     #[doc(hidden)]
@@ -287,15 +287,13 @@ pub enum Request {
         /// Its address.
         address: String,
         /// Whether it was a member before, in which case it is not added again after a removal.
-        /// Older nodes omit this.
         was_member: bool,
-        /// The number of databases that it allows, saturating at 65,535. Older
-        /// nodes send 0, which keeps the stored value.
+        /// The number of databases that it allows, saturating at 65,535. 0 keeps the stored value.
         databases_max: u64,
-        /// The highest format level that it supports; 0 from older nodes.
+        /// The highest format level that it supports.
         format_level_max: u64,
     },
-    /// 0x97 with fields that an older leader ignores.
+    /// 0x97 with its optional fields.
     #[doc(hidden)]
     JoinWith {
         /// A [`Request::Join`].
@@ -337,9 +335,9 @@ pub enum Request {
         /// The SQL.
         sql: String,
     },
-    /// 0x9c, Ringlite: between nodes, a request about a pool of sessions.
+    /// 0x9c, Ringlite: open a link, or give write ids to a session.
     #[doc(hidden)]
-    Pool(super::PoolRequest),
+    Session(super::SessionRequest),
 }
 
 impl Request {
@@ -362,7 +360,7 @@ impl Request {
             | kind::EXEC_SQL
             | kind::QUERY_SQL
             | kind::INTERRUPT => decode_sql(kind, schema, reader),
-            kind::POOL => super::PoolRequest::read(kind, reader).map(Self::Pool),
+            kind::SESSION => super::SessionRequest::read(kind, reader).map(Self::Session),
             _ => decode_admin(kind, reader),
         }
     }
@@ -442,7 +440,7 @@ impl Request {
             Self::LogIn { .. } => kind::LOG_IN,
             Self::ActFor { .. } => kind::ACT_FOR,
             Self::Read { .. } => kind::READ,
-            Self::Pool(_) => kind::POOL,
+            Self::Session(_) => kind::SESSION,
         }
     }
 
@@ -517,7 +515,7 @@ impl Request {
             }
             Self::Dump { name } => put_text(out, name),
             Self::Cluster { format } => put_u64(out, *format as u64),
-            Self::Pool(request) => request.put(out),
+            Self::Session(request) => request.put(out),
             _ => extended_requests::put_body(self, out),
         }
         0

@@ -4,7 +4,7 @@ mod failure;
 mod reply;
 
 use ringlite_replica::Error;
-use ringlite_replica::rows::{Column, ColumnKind, RowBatch};
+use ringlite_replica::rows::{Column, ColumnKind, RowBatch, join_declared_type};
 
 use super::{
     WORD_BYTES,
@@ -594,7 +594,7 @@ fn members(reader: &mut BodyReader<'_>) -> Result<Vec<MemberEntry>, WireError> {
 fn put_rows(out: &mut Vec<u8>, batch: &RowBatch, dialect: Dialect) {
     put_u64(out, batch.columns.len() as u64);
     for column in batch.columns.iter() {
-        put_text(out, &column.name);
+        put_text(out, &join_declared_type(column));
     }
     if !batch.columns.is_empty() {
         for row in &batch.rows {
@@ -648,6 +648,7 @@ fn rows(reader: &mut BodyReader<'_>) -> Result<RowBatch, WireError> {
             Ok(Column {
                 name,
                 kind: ColumnKind::Plain,
+                declared_type: None,
             })
         })
         .collect::<Result<_, WireError>>()?;

@@ -2,7 +2,7 @@
 //! API, the metrics and the bindings all present this type.
 //!
 //! Nodes of different versions read each other's status, so unknown fields are ignored and missing
-//! ones take their default. Fields that an older version omits are optional.
+//! ones take their default.
 
 mod conversion;
 mod health;
@@ -435,7 +435,7 @@ impl Voters {
     }
 }
 
-/// Version 0.2 sends `null` for the shards of a node that has only one.
+/// The shards of a node that has only one are `null`.
 fn null_if_empty<S: Serializer>(shards: &[ShardStatus], output: S) -> Result<S::Ok, S::Error> {
     (!shards.is_empty()).then_some(shards).serialize(output)
 }

@@ -39,9 +39,6 @@ pub struct Config {
     pub options: ClusterSettings,
     /// The timeout of a membership change, including the time for a member to catch up.
     pub member_wait_ticks: u64,
-    /// How long a new log waits for its format level, once it has a leader. The other shards wait
-    /// for the first one, whose election may take longer than theirs.
-    pub level_wait_ticks: u64,
     /// How long a request waits for the write lock.
     pub write_wait_ticks: u64,
     /// How long a transaction that holds the write lock may idle.
@@ -102,7 +99,6 @@ impl Config {
     /// The defaults, for ticks of 10 ms.
     pub fn new(raft: ringlite_raft::Config, members: Vec<NodeAddress>) -> Self {
         Self {
-            level_wait_ticks: 200 + u64::from(raft.election_timeout_ticks_max),
             raft,
             shard: ShardPlace::LONE,
             members,

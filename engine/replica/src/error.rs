@@ -1,7 +1,6 @@
 //! The errors that callers receive.
 
 mod kind;
-mod released;
 
 pub use kind::{BusyReason, ErrorKind};
 
@@ -132,8 +131,8 @@ const PRIMARY_CODE: i32 = 0xff;
 pub(crate) const DROPPED: &str = "dropped";
 pub(crate) const REPLACED: &str = "replaced by a restored file";
 
-// `Error::Sqlite` has no field for its kind, so these prefixes of its message identify it. They are
-// the same in all releases.
+// `Error::Sqlite` has no field for its kind, so these prefixes of its message identify it. Other
+// nodes match them, so they must not change.
 const SNAPSHOT_TOO_OLD: &str = "snapshot too old: ";
 const STATEMENT_TIMEOUT: &str = "the statement ran for longer than ";
 const CANCELLED: &str = "an operator has stopped the ";
@@ -238,6 +237,19 @@ impl Error {
     pub const fn busy(reason: BusyReason) -> Self {
         Self::Busy {
             what: reason.text(),
+        }
+    }
+
+    /// The error of a failure that has only a code and a message. dqlite sends no others, and a
+    /// node sends those that concern the connection or the protocol.
+    pub fn of_untyped(code: i32, message: String) -> Self {
+        use rusqlite::ffi::{SQLITE_MISUSE, SQLITE_NOTFOUND, SQLITE_RANGE};
+        match code {
+            SQLITE_NOTFOUND if message == Self::NoDatabaseOpened.to_string() => {
+                Self::NoDatabaseOpened
+            }
+            SQLITE_MISUSE | SQLITE_NOTFOUND | SQLITE_RANGE => Self::misuse(code, message),
+            _ => Self::Sqlite { code, message },
         }
     }
 

@@ -83,8 +83,7 @@ pub struct SessionOptions {
     /// Whether the session is for one transaction. Nothing runs in it after that has ended, since
     /// it would be committed automatically.
     pub is_transaction: bool,
-    /// Whether the column names of its queries end with their declared types. See
-    /// [`split_declared_type`](crate::rows::split_declared_type).
+    /// Whether the columns of its queries have their declared types.
     pub declares_types: bool,
     /// How long its requests wait for the write lock, if that differs from the node's setting.
     pub write_wait_ticks: Option<NonZeroU16>,
@@ -406,7 +405,7 @@ pub enum RowLimit {
 }
 
 impl RowLimit {
-    /// A read ends after its first row. Version 0.3.0 returns that row, but keeps the query open.
+    /// A read ends after its first row.
     pub const FIRST_ROW: Self = Self::Batches { bytes: 0 };
 }
 

@@ -218,7 +218,6 @@ impl WatchedDatabase {
     /// Writes the captured tables to a log.
     fn spool(&self, reading: &Reading<'_>, copy: &ReadDatabase) -> Result<InitialCopy> {
         let mut log = ChangeLog::new(copy.temporary_directory());
-        log.share_layouts(true);
         if let Some(captured) = Captured::load(reading, "main", None)? {
             let row_bytes = match self.is_counted {
                 true => captured.row_bytes_max(reading, "main")?,

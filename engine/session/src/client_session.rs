@@ -165,6 +165,10 @@ impl<Send, T> Environment for OneAttempt<'_, Send, T> {
     fn now(&self) -> Instant {
         Instant::now()
     }
+
+    fn can_mark(&self) -> bool {
+        false
+    }
 }
 
 impl<Send, T> Transport for OneAttempt<'_, Send, T>
@@ -196,7 +200,7 @@ where
         if request.dispatch.instead.is_some() {
             return match client.uninterrupted(|client| client.query(sql, &[])) {
                 Ok(rows) => self.wire.replied(client, sql, Ok(Reply::Rows(rows))),
-                Err(error) => self.wire.failed(client, sql, &error, false),
+                Err(error) => self.wire.failed(client, sql, &error),
             };
         }
         let is_usable = request.dispatch.to == self.session && client.is_connected();
@@ -205,7 +209,7 @@ where
         };
         match self.response.insert(send(client)) {
             Ok(_) => self.wire.replied(client, sql, Ok(Reply::Done)),
-            Err(error) => self.wire.failed(client, sql, error, false),
+            Err(error) => self.wire.failed(client, sql, error),
         }
     }
 

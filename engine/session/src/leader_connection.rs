@@ -18,27 +18,17 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 /// The same if there is no statement timeout.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-#[derive(Clone)]
 pub(crate) struct LeaderDialer {
     pub(crate) readers: Arc<Readers>,
     pub(crate) transport: Transport,
 }
 
 impl LeaderDialer {
-    /// The leader's address, if that is another node.
-    pub(crate) fn leader_address(&self) -> Attempted<String> {
+    /// A connection to the leader, if that is another node, for a request that needs no session.
+    pub(crate) fn connect(&self) -> Attempted<Client> {
         let leader = self.readers.leadership().leader();
         let leader = leader.filter(|_| !self.readers.leadership().is_serving());
-        leader.map(|at| at.address).ok_or(Failure::NotExecuted)
-    }
-
-    /// A connection to the leader for a request that needs no session.
-    pub(crate) fn connect(&self) -> Attempted<Client> {
-        self.dial(&self.leader_address()?, false)
-    }
-
-    /// `has_ids`: all writes on the connection have ids, so they need not wait for a former leader.
-    pub(crate) fn dial(&self, address: &str, has_ids: bool) -> Attempted<Client> {
+        let address = leader.ok_or(Failure::NotExecuted)?.address;
         let options = ClientOptions {
             request_timeout: match self.readers.statement_time() {
                 Duration::ZERO => RESPONSE_TIME_MAX,
@@ -46,18 +36,13 @@ impl LeaderDialer {
             },
             ..ClientOptions::default()
         };
-        let connected = Client::dial_to(address, options, self.transport.clone());
+        let connected = Client::dial_to(&address, options, self.transport.clone());
         let mut client = connected.map_err(unreachable_leader)?;
-        let (readers, address) = (Arc::clone(&self.readers), address.to_owned());
-        let mut deposed_at = None;
+        let (readers, mut deposed_at) = (Arc::clone(&self.readers), None);
         let is_lost = move || {
-            match readers.leadership().leader() {
-                Some(leader) if leader.address == address => {
-                    deposed_at = None;
-                    return false;
-                }
-                Some(_) if has_ids && readers.write_ids().is_recorded() => return true,
-                _ => {}
+            if (readers.leadership().leader()).is_some_and(|leader| leader.address == address) {
+                deposed_at = None;
+                return false;
             }
             deposed_at.get_or_insert_with(Instant::now).elapsed() >= FORMER_LEADER_TIME_MAX
         };
@@ -68,7 +53,7 @@ impl LeaderDialer {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-pub(crate) fn unreachable_leader(error: ClientError) -> Failure {
+fn unreachable_leader(error: ClientError) -> Failure {
     debug!("cannot reach the leader: {error}");
     Failure::NotExecuted
 }

@@ -43,7 +43,6 @@ mod network_session;
 mod read_transaction;
 mod reads;
 mod rebuilds;
-mod released;
 mod remote_session;
 mod route;
 mod router;
@@ -67,7 +66,7 @@ pub use changes::{
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use exclusive::ExclusiveSession;
-pub use machine::{Attempted, Failure, RecordedSettings, WriteId, only_disables_foreign_keys};
+pub use machine::{Attempted, Failure, RecordedSettings, WriteId};
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;

@@ -22,7 +22,7 @@ use crate::machine::{
 use crate::remote_session::{RemoteSession, Upstream};
 use crate::route::Route;
 use crate::scope::Scope;
-use crate::workers::{self, Mode};
+use crate::workers;
 
 /// A session that follows the leader over the network. It runs one request at a time, and dropping
 /// it rolls back its transaction.
@@ -44,7 +44,7 @@ impl LinkedClient {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
             client.finder.connect().await?;
-            match route.settle(client.remote.create(Mode::Async).await) {
+            match route.settle(client.remote.create().await) {
                 Some(opened) => return opened.map(|()| client),
                 None => pause(route.pause(None)?).await,
             }
@@ -138,7 +138,7 @@ impl Transport for OverLink<'_> {
     }
 
     async fn send(&mut self, request: Outgoing<'_>) -> Delivery {
-        self.0.remote.send(request, Mode::Async).await
+        self.0.remote.send(request).await
     }
 
     async fn pause(&self, time: Duration) {

@@ -11,6 +11,7 @@
 //! The machine knows the transaction as the *caller* has seen it. A call that is issued in one goes
 //! only to the session that has it, and is marked, so that the leader rejects it if the transaction
 //! has been lost. An error that only a dropped call has received therefore changes nothing.
+//! dqlite's protocol has no marks: see [`Environment::can_mark`].
 
 mod call;
 mod destination;
@@ -39,7 +40,7 @@ use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
 pub use self::session_state::Carryover;
 use self::session_state::{COUNTS_QUERY, SessionState};
-pub use self::settings::{RecordedSettings, only_disables_foreign_keys};
+pub use self::settings::RecordedSettings;
 pub use self::transaction::{AfterLoss, TransactionStatus};
 use self::transaction::{Member, Traits, Transaction, View};
 
@@ -58,6 +59,12 @@ pub trait Environment {
     /// What is known about the leader.
     fn leadership(&self) -> Leadership {
         Leadership::default()
+    }
+
+    /// Whether the leader learns of [`Dispatch::is_marked`]. Otherwise it reports a loss only once,
+    /// so the transport must run one call at a time, and abandon none.
+    fn can_mark(&self) -> bool {
+        true
     }
 }
 
@@ -280,9 +287,6 @@ impl ClientMachine {
         if matches!(std::mem::take(&mut call.stage), Stage::Idle) {
             return;
         }
-        if call.member.is_some() && !mutation!(DroppedCallNotChecked) {
-            self.view.require_check();
-        }
         if call.number >= self.reset_below {
             self.state.is_lost |= call.may_hide_private_state;
             if call.is_in_flight {
@@ -308,9 +312,12 @@ impl ClientMachine {
         }
         let is_in_doubt = call.retry.is_in_doubt();
         let member = self.view.member().filter(|_| !is_in_doubt);
-        let is_exposed = member.is_some_and(|it| !it.is_guarded) && !call.traits.only_ends;
+        let member = member.map(|member| Member {
+            needs_check: member.needs_check && !environment.can_mark(),
+            ..member
+        });
         let follows = match call.is_ordered {
-            true => self.order.follows(call.number, is_in_doubt, is_exposed),
+            true => self.order.follows(call.number, is_in_doubt),
             false => Follows::Nothing,
         };
         if follows == Follows::Unknown {
@@ -392,8 +399,7 @@ impl ClientMachine {
             to,
             instead: None,
             in_transaction: member.is_some(),
-            is_marked: member
-                .is_some_and(|it| it.is_guarded && self.after_loss != AfterLoss::Final),
+            is_marked: member.is_some() && self.after_loss != AfterLoss::Final,
             may_commit: match member {
                 Some(member) if !member.may_follow_commit => traits.may_commit_transaction,
                 _ => traits.may_autocommit,
@@ -428,12 +434,9 @@ impl ClientMachine {
         let mut report = None;
         let attempted = match delivery {
             Delivery::Replied {
-                reply,
-                transaction,
-                is_guarded,
-                ..
+                reply, transaction, ..
             } => {
-                report = Some((transaction, Transaction::new(to, is_guarded)));
+                report = Some((transaction, Transaction::new(to)));
                 reply.map_err(Failure::Final)
             }
             Delivery::OpenFailed(error) => Err(Failure::OpenFailed(error)),
@@ -441,15 +444,14 @@ impl ClientMachine {
             _ if is_member && self.order.precedes_commit(call.number) && !call.traits.is_read => {
                 Err(Failure::Final(Error::OutcomeUnknown))
             }
-            Delivery::Lost { has_id: true } if call.may_commit => Err(Failure::Unknown {
+            Delivery::Lost if call.may_commit => Err(Failure::Unknown {
                 in_transaction: is_member || call.traits.commits,
             }),
-            Delivery::Lost { .. } if call.may_commit => Err(Failure::Final(Error::OutcomeUnknown)),
             // In another session it would autocommit, or find no query.
             _ if is_member || call.traits.continues_query => {
                 Err(Failure::Final(Error::NotLeader { leader: None }))
             }
-            Delivery::Lost { .. } | Delivery::Unsent => Err(Failure::NotExecuted),
+            Delivery::Lost | Delivery::Unsent => Err(Failure::NotExecuted),
         };
         call.has_lost_transaction |= report.is_none();
         let is_in_doubt = call.retry.is_in_doubt();
@@ -502,7 +504,7 @@ impl ClientMachine {
                     && transaction == TransactionState::None
                     && (call.traits.may_change_schema || is_member)
             }
-            Delivery::Lost { .. } => {
+            Delivery::Lost => {
                 call.may_hide_private_state |=
                     call.traits.creates_private || is_member && state.commits_private_state();
                 // Only for a lone statement does the result show in time what has become of it.
@@ -547,7 +549,6 @@ impl ClientMachine {
                 transaction: Some(TransactionState::Open),
                 ..
             } => {
-                // A rejected check may have overtaken the dropped request.
                 let Err(error) = reply else {
                     self.view.pass_check();
                     call.stage = Stage::Attempting;
@@ -559,11 +560,7 @@ impl ClientMachine {
                 reply, transaction, ..
             } => {
                 call.has_lost_transaction = transaction.is_some();
-                reply.err().unwrap_or_else(|| match call.member {
-                    // A `RELEASE` whose result nobody has seen may have committed it.
-                    Some(member) if member.may_follow_commit => Error::OutcomeUnknown,
-                    _ => Error::rolled_back_earlier(),
-                })
+                reply.err().unwrap_or_else(Error::rolled_back_earlier)
             }
             _ => {
                 call.has_lost_transaction = true;
@@ -620,7 +617,7 @@ impl ClientMachine {
             _ if call.traits.discards_query => self.view.require_check(),
             (_, Some(transaction)) if self.after_loss == AfterLoss::Final => {
                 if result.is_ok() && matches!(self.view, View::None) {
-                    self.view = View::Open(transaction.guarded());
+                    self.view = View::Open(transaction);
                 }
             }
             _ if self.after_loss == AfterLoss::Final => {}

@@ -1,7 +1,7 @@
 //! A session for a process without a node. It follows the leader over the network.
 //!
-//! It has no threads, and reconnects in the child of a fork. It uses dqlite's protocol, which all
-//! releases understand. Its writes have ids if the leader is newer than version 0.3.0.
+//! It has no threads, and reconnects in the child of a fork. It uses dqlite's protocol, and gives
+//! its writes ids.
 
 mod idle;
 mod socket;
@@ -128,12 +128,12 @@ impl NetworkSession {
     /// A position that includes everything that the session has committed.
     ///
     /// # Errors
-    /// No leader is found in time, or it reports no positions.
+    /// No leader is found in time.
     pub fn position(&mut self) -> Result<Position> {
         if self.transport.position.is_none() {
             self.run(&Work::query("SELECT 1", Vec::new()))?;
         }
-        let what = "the leader reports no positions: upgrade it";
+        let what = "the leader has reported no position: retry";
         (self.transport.position).ok_or_else(|| Error::misuse(ffi::SQLITE_MISUSE, what))
     }
 

@@ -36,10 +36,7 @@ pub(crate) enum Need {
 
 impl Session {
     /// A position that includes every write that this node has acknowledged in the database.
-    ///
-    /// # Errors
-    /// The leader reports no positions.
-    pub fn position(&self) -> Result<Position> {
+    pub fn position(&self) -> Position {
         self.shard().positions().newest()
     }
 

@@ -1,9 +1,8 @@
 //! A session on the leader, while that is another node.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use ringlite_client::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions};
-use ringlite_node::shard::link::Path;
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
@@ -15,10 +14,8 @@ use ringlite_sql::settings::Settings;
 use crate::calls::Outgoing;
 use crate::linked_client::LeaderFinder;
 use crate::machine::{Attempted, Carryover, Delivery, Destination, Failure};
-use crate::released::PooledSession;
 use crate::scope::{Scope, is_read};
 use crate::shard_client::ShardClient;
-use crate::workers::Mode;
 
 /// The source of the links to the leader.
 pub(crate) enum Upstream {
@@ -28,11 +25,13 @@ pub(crate) enum Upstream {
 }
 
 impl Upstream {
-    fn shard(&self) -> Option<&Arc<ShardClient>> {
-        match self {
-            Self::Shard(shard) => Some(shard),
-            Self::Network(_) => None,
-        }
+    /// The link to the leader, if one is known.
+    fn link(&self) -> Option<Arc<dyn LinkEnd>> {
+        let link: Arc<dyn LinkEnd> = match self {
+            Self::Shard(shard) => shard.link()?,
+            Self::Network(finder) => finder.current()?,
+        };
+        Some(link)
     }
 
     /// The cores on which large responses are decoded.
@@ -49,22 +48,14 @@ pub(crate) struct RemoteSession {
     upstream: Upstream,
     scope: Arc<Scope>,
     current: Mutex<Current>,
-    /// For a leader that has no links.
-    pooled: OnceLock<Arc<PooledSession>>,
 }
 
 /// The session that gets the next request.
 #[derive(Default)]
 struct Current {
-    /// Changes with the target.
+    /// Counts the sessions.
     generation: u64,
-    target: Option<Target>,
-}
-
-#[derive(Clone)]
-enum Target {
-    Linked(Arc<LinkSession>),
-    Pooled(Arc<PooledSession>),
+    session: Option<Arc<LinkSession>>,
 }
 
 impl RemoteSession {
@@ -73,26 +64,18 @@ impl RemoteSession {
             upstream,
             scope: Arc::clone(scope),
             current: Mutex::default(),
-            pooled: OnceLock::new(),
         })
     }
 
     /// Whether the last response left a transaction open.
     pub(crate) fn in_transaction(&self) -> bool {
-        match &lock(&self.current).target {
-            Some(Target::Linked(linked)) => linked.transaction() != TransactionState::None,
-            Some(Target::Pooled(pooled)) => pooled.in_transaction(),
-            None => false,
-        }
+        (lock(&self.current).session.as_ref())
+            .is_some_and(|session| session.transaction() != TransactionState::None)
     }
 
     /// Whether the session may differ from a new one, as of the last response.
     pub(crate) fn has_state(&self) -> bool {
-        match &lock(&self.current).target {
-            Some(Target::Linked(linked)) => linked.has_state(),
-            Some(Target::Pooled(pooled)) => pooled.has_state(),
-            None => false,
-        }
+        (lock(&self.current).session.as_ref()).is_some_and(|session| session.has_state())
     }
 
     /// A session on the current leader. A new one opens with its first request, which saves a round
@@ -104,27 +87,12 @@ impl RemoteSession {
     }
 
     fn choose(&self, current: &mut Current, carryover: &Carryover, create: bool) -> Option<()> {
-        let connection: Arc<dyn LinkEnd> = match &self.upstream {
-            Upstream::Network(finder) => finder.current()?,
-            Upstream::Shard(shard) => match shard.handle.link.path() {
-                Path::Link(connection) => connection,
-                Path::None => return None,
-                Path::Released => {
-                    let new = || PooledSession::new(shard, &self.scope);
-                    let pooled = self.pooled.get_or_init(new);
-                    pooled.set_settings(&carryover.settings);
-                    if !matches!(current.target, Some(Target::Pooled(_))) {
-                        current.replace(Target::Pooled(Arc::clone(pooled)));
-                    }
-                    return Some(());
-                }
-            },
-        };
-        if let Some(Target::Linked(linked)) = &current.target
-            && linked.is_open_on(&connection)
+        let connection = self.upstream.link()?;
+        if let Some(session) = &current.session
+            && session.is_open_on(&connection)
         {
             // A late reply of the session before it may have changed the counts.
-            linked.update_setup(|| self.scope.setup(carryover));
+            session.update_setup(|| self.scope.setup(carryover));
         } else {
             let open = Open {
                 principal: Principal::Node,
@@ -132,22 +100,20 @@ impl RemoteSession {
                 flags: flags_of(self.scope.options) | if create { 0 } else { OPEN_EXISTING },
                 setup: self.scope.setup(carryover),
             };
-            current.replace(Target::Linked(Arc::new(LinkSession::new(connection, open))));
+            current.generation += 1;
+            current.session = Some(Arc::new(LinkSession::new(connection, open)));
         }
         Some(())
     }
 
     /// Opens the database on the leader, and creates it if it does not exist.
-    pub(crate) async fn create(&self, mode: Mode) -> Attempted<()> {
-        let target = {
+    pub(crate) async fn create(&self) -> Attempted<()> {
+        let session = {
             let mut current = lock(&self.current);
             (self.choose(&mut current, &Carryover::of(Settings::NONE), true))
-                .and_then(|()| current.target.clone())
+                .and_then(|()| current.session.clone())
         };
-        let session = match target.ok_or(Failure::NotExecuted)? {
-            Target::Pooled(pooled) => return pooled.create(mode).await,
-            Target::Linked(session) => session,
-        };
+        let session = session.ok_or(Failure::NotExecuted)?;
         let sent = session.send(None, RunOptions::default());
         let error = match async { sent?.reply(self.upstream.cores()).await }.await {
             Ok(LinkReply { reply: Ok(_), .. }) => return Ok(()),
@@ -164,15 +130,14 @@ impl RemoteSession {
     }
 
     /// See [`Transport::send`](crate::calls::Transport::send).
-    pub(crate) async fn send(&self, request: Outgoing<'_>, mode: Mode) -> Delivery {
-        let target = {
+    pub(crate) async fn send(&self, request: Outgoing<'_>) -> Delivery {
+        let session = {
             let current = lock(&self.current);
             let is_wanted = request.dispatch.to == Destination::Remote(current.generation);
-            current.target.clone().filter(|_| is_wanted)
+            current.session.clone().filter(|_| is_wanted)
         };
-        match target {
-            Some(Target::Linked(session)) => self.exchange(&session, request).await,
-            Some(Target::Pooled(pooled)) => Box::pin(pooled.send(request, mode)).await,
+        match session {
+            Some(session) => self.exchange(&session, request).await,
             None => Delivery::Unsent,
         }
     }
@@ -183,15 +148,11 @@ impl RemoteSession {
             work,
             tag,
         } = request;
-        let has_no_record = |shard: &Arc<ShardClient>| !shard.records_write_ids();
         let options = RunOptions {
             tag,
             in_transaction: dispatch.is_marked,
             is_read: is_read(work),
-            patience: match tag.is_some() && self.upstream.shard().is_some_and(has_no_record) {
-                true => Patience::Unrepeatable,
-                false => Patience::Retryable,
-            },
+            patience: Patience::Retryable,
         };
         let reply = async {
             let forwarded = session.send(Some(work), options)?;
@@ -200,13 +161,13 @@ impl RemoteSession {
         };
         let delivery = match reply.await {
             Ok(LinkReply { reply, status }) => {
-                Delivery::of_reply(reply, status.transaction, status.is_guarded, status.report)
+                Delivery::of_reply(reply, status.transaction, status.report)
             }
             Err(LinkFailure::Invalid(error)) => Delivery::rejected(error),
             // The link may only have too many calls.
             Err(LinkFailure::Unsent) if !dispatch.in_transaction => return Delivery::Unsent,
             Err(LinkFailure::Unsent) => Delivery::Unsent,
-            Err(LinkFailure::Lost) => Delivery::Lost { has_id: true },
+            Err(LinkFailure::Lost) => Delivery::Lost,
             Err(LinkFailure::OpenFailed(error)) if error.ends_session() => Delivery::Unsent,
             Err(LinkFailure::OpenFailed(error)) => Delivery::OpenFailed(error),
         };
@@ -218,35 +179,24 @@ impl RemoteSession {
 
     /// The next request gets a new session.
     fn forget(&self, ended: &Arc<LinkSession>) {
-        let is_ended =
-            |target: &mut Target| matches!(target, Target::Linked(at) if Arc::ptr_eq(at, ended));
-        lock(&self.current).target.take_if(is_ended);
+        let is_ended = |session: &mut Arc<LinkSession>| Arc::ptr_eq(session, ended);
+        lock(&self.current).session.take_if(is_ended);
     }
 
     pub(crate) fn interrupt(&self) {
-        match &lock(&self.current).target {
-            Some(Target::Linked(linked)) => linked.interrupt(),
-            Some(Target::Pooled(pooled)) => pooled.interrupt(),
-            None => {}
+        if let Some(session) = &lock(&self.current).session {
+            session.interrupt();
         }
     }
 
     /// Ends the session, which cancels its statement and rolls back its transaction.
     pub(crate) fn close(&self) {
         // The last owner closes it anyway.
-        if let Some(Target::Linked(linked)) = lock(&self.current).target.take()
-            && Arc::strong_count(&linked) > 1
+        if let Some(session) = lock(&self.current).session.take()
+            && Arc::strong_count(&session) > 1
         {
-            linked.close();
+            session.close();
         }
-        self.pooled.get().into_iter().for_each(|at| at.cancel());
-    }
-}
-
-impl Current {
-    fn replace(&mut self, target: Target) {
-        self.generation += 1;
-        self.target = Some(target);
     }
 }
 

@@ -19,7 +19,6 @@ use crate::route::{Route, Step};
 use crate::session::Session;
 use crate::shard_client::ShardClient;
 use crate::wire_session::has_not_run;
-use crate::workers::Mode;
 
 /// The session layer of one node. It does not keep the node running.
 pub struct Router {
@@ -47,11 +46,11 @@ impl Router {
             return &[];
         };
         self.shards.get_or_init(|| {
-            let clients = handles.iter().zip(0..).map(|(handle, number)| {
-                let node = &self.node;
-                let peer = (number, node.transport.clone());
-                let (cores, session_ids) = (node.cores.clone(), Arc::clone(&node.sessions));
-                Arc::new(ShardClient::new(handle.clone(), peer, cores, session_ids))
+            let clients = handles.iter().map(|handle| {
+                let (handle, node) = (handle.clone(), &self.node);
+                let (transport, cores) = (node.transport.clone(), node.cores.clone());
+                let session_ids = Arc::clone(&node.sessions);
+                Arc::new(ShardClient::new(handle, transport, cores, session_ids))
             });
             clients.collect()
         })
@@ -88,7 +87,7 @@ impl Router {
     /// This node has no copy of the database, and no leader is found in time.
     pub fn connect(&self, database: &str) -> Result<Session> {
         let shard = self.wait_for_shard(database)?;
-        block_on(Session::connect(shard, database, Mode::Blocking))
+        block_on(Session::connect(shard, database))
     }
 
     /// A session that opens its database at its first request, and does not create it.

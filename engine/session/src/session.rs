@@ -118,21 +118,21 @@ impl Session {
 
     /// Opens a database, and creates it if it does not exist. One of which this node has a copy
     /// needs no leader.
-    pub(crate) async fn connect(shard: &Arc<ShardClient>, name: &str, mode: Mode) -> Result<Self> {
+    pub(crate) async fn connect(shard: &Arc<ShardClient>, name: &str) -> Result<Self> {
         let session = Self::lazy(shard, name);
         match session
             .open_locally(true, &Carryover::of(Settings::NONE))
             .await
         {
             Err(Error::NotLeader { .. }) if shard.local_copy(name).await.is_ok() => {}
-            Err(Error::NotLeader { .. } | Error::OutcomeUnknown) => session.create(mode).await?,
+            Err(Error::NotLeader { .. } | Error::OutcomeUnknown) => session.create().await?,
             opened => opened?,
         }
         Ok(session)
     }
 
     /// Opens the database on the leader, and creates it if it does not exist.
-    pub(crate) async fn create(&self, mode: Mode) -> Result<()> {
+    async fn create(&self) -> Result<()> {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
             let opened = match route.next(Some(self.shard()))? {
@@ -143,7 +143,7 @@ impl Session {
                     opened.map_err(Failure::of_open)
                 }
                 Step::Local => continue,
-                Step::Leader => self.remote.create(mode).await,
+                Step::Leader => self.remote.create().await,
                 Step::Wait(time) => {
                     self.shard().pause(time).await;
                     continue;

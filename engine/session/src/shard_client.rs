@@ -8,7 +8,7 @@ use async_lock::Semaphore;
 use ringlite_node::shard::commands::{BackupChunk, ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::shard::leadership::Leadership;
-use ringlite_node::shard::link::Path;
+use ringlite_node::shard::link::Connection;
 use ringlite_node::shard::positions::Positions;
 use ringlite_node::shard::readers::{ReadDatabase, Readers};
 use ringlite_protocol::backup_head::BackupHead;
@@ -21,7 +21,6 @@ use ringlite_runtime::transport::Transport;
 
 use crate::leader_connection::LeaderDialer;
 use crate::machine;
-use crate::released::ConnectionPool;
 
 /// Chunks of a backup between the shard and their consumer.
 const CHUNKS_IN_FLIGHT: usize = 2;
@@ -32,7 +31,6 @@ pub struct ShardClient {
     pub(crate) handle: ShardHandle,
     pub(crate) readers: Arc<Readers>,
     pub(crate) dialer: LeaderDialer,
-    pub(crate) pool: ConnectionPool,
     /// Bounds the threads that run read-only closures of asynchronous callers.
     pub(crate) read_closures: Arc<Semaphore>,
     /// Has the span of the node's log lines.
@@ -44,7 +42,7 @@ pub struct ShardClient {
 impl ShardClient {
     pub(crate) fn new(
         handle: ShardHandle,
-        (number, transport): (u32, Transport),
+        transport: Transport,
         cores: WorkerCores,
         session_ids: Arc<AtomicU64>,
     ) -> Self {
@@ -53,7 +51,6 @@ impl ShardClient {
         Self {
             readers: Arc::clone(&handle.readers),
             handle,
-            pool: ConnectionPool::new(dialer.clone(), number),
             dialer,
             read_closures: Arc::new(Semaphore::new(READ_CLOSURES_MAX)),
             cores,
@@ -86,9 +83,9 @@ impl ShardClient {
         (!self.readers.is_sole_voter()).then(|| self.readers.write_ids())
     }
 
-    /// How a request gets to the leader.
-    pub fn path(&self) -> Path {
-        self.handle.link.path()
+    /// The link to the leader, if that is another node. It may still be connecting.
+    pub fn link(&self) -> Option<Arc<Connection>> {
+        self.handle.link.connection()
     }
 
     /// Waits for `time`, or until leadership changes.
@@ -99,11 +96,6 @@ impl ShardClient {
     /// The position of the writes that this node has acknowledged.
     pub fn positions(&self) -> &Positions {
         &self.handle.positions
-    }
-
-    /// Whether this node knows that the cluster records write ids.
-    pub fn records_write_ids(&self) -> bool {
-        self.readers.write_ids().is_recorded()
     }
 
     pub(crate) fn new_session_id(&self) -> SessionId {

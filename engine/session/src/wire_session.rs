@@ -1,5 +1,8 @@
 //! A session over dqlite's protocol: turns its responses and failures into a [`Delivery`].
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use ringlite_client::interrupter::Interrupter;
@@ -13,7 +16,7 @@ use crate::machine::Delivery;
 use crate::scope::sql_of;
 
 /// A connection that another thread can interrupt.
-pub(crate) struct PooledConnection {
+pub(crate) struct WireConnection {
     pub(crate) client: Client,
     pub(crate) interrupter: Arc<Interrupter>,
 }
@@ -21,27 +24,13 @@ pub(crate) struct PooledConnection {
 /// What the server has reported about one session.
 #[derive(Debug, Default)]
 pub(crate) struct WireSession {
-    /// Whether the session is for one transaction, and so counts as in it while it exists.
-    is_transaction: bool,
     transaction: TransactionState,
     has_ended: bool,
 }
 
 impl WireSession {
-    pub(crate) fn new(is_transaction: bool) -> Self {
-        Self {
-            is_transaction,
-            ..Self::default()
-        }
-    }
-
     pub(crate) fn in_transaction(&self) -> bool {
-        self.is_transaction || self.transaction != TransactionState::None
-    }
-
-    /// Whether the last request began the open transaction.
-    pub(crate) fn has_just_begun(&self) -> bool {
-        self.transaction == TransactionState::Begun
+        self.transaction != TransactionState::None
     }
 
     /// Whether its connection has been closed.
@@ -49,12 +38,12 @@ impl WireSession {
         self.has_ended
     }
 
-    /// Runs work. `note` gets the trailer of the response, and whether the request has succeeded.
+    /// Runs work. `note` gets the trailer of the response.
     pub(crate) fn run(
         &mut self,
-        connection: &mut PooledConnection,
+        connection: &mut WireConnection,
         (work, tag): (&Work, Option<WriteTag>),
-        note: impl FnOnce(Option<Trailer>, bool),
+        note: impl FnOnce(Option<Trailer>),
     ) -> Delivery {
         let (client, sql) = (&mut connection.client, sql_of(work));
         if !client.has_unread_rows() && !client.is_connected() {
@@ -63,7 +52,7 @@ impl WireSession {
         let unlimited = write_without_row_limit(work);
         let work = unlimited.as_ref().unwrap_or(work);
         let ended = client.run_work(work, tag, &connection.interrupter);
-        note(client.trailer(), ended.is_ok());
+        note(client.trailer());
         // A statement with RETURNING has taken effect when it ends between two rows.
         let reply = match ended {
             Ok(QueryEnd::Whole(reply)) => Ok(reply),
@@ -74,7 +63,7 @@ impl WireSession {
             },
             Ok(QueryEnd::Interrupted) => Err(Error::interrupted()),
             Ok(QueryEnd::TooLarge) => Err(Error::result_too_large()),
-            Err(error) => return self.failed(client, sql, &error, tag.is_some()),
+            Err(error) => return self.failed(client, sql, &error),
         };
         self.replied(client, sql, reply)
     }
@@ -85,12 +74,11 @@ impl WireSession {
         client: &mut Client,
         sql: &str,
         error: &ClientError,
-        has_id: bool,
     ) -> Delivery {
         if error.ends_session() {
             let delivery = match has_not_run(error) {
                 true => Delivery::Unsent,
-                false => Delivery::Lost { has_id },
+                false => Delivery::Lost,
             };
             return self.end(client, delivery);
         }
@@ -118,7 +106,6 @@ impl WireSession {
         Delivery::Replied {
             reply,
             transaction: Some(self.transaction),
-            is_guarded: false,
             report: client.report(),
         }
     }
@@ -129,12 +116,9 @@ impl WireSession {
         delivery
     }
 
-    /// Takes the transaction state from the last response. An older server does not report it, and
+    /// Takes the transaction state from the last response. A dqlite server does not report it, and
     /// is probed if the state may have changed.
     fn track_transaction(&mut self, client: &mut Client, sql: &str, has_failed: bool) {
-        if self.is_transaction {
-            return;
-        }
         let was_open = self.in_transaction();
         self.transaction = match client.reported_transaction() {
             Some(state) => state,
@@ -156,7 +140,6 @@ pub(crate) fn rolled_back(error: Error) -> Delivery {
     Delivery::Replied {
         reply: Err(error),
         transaction: Some(TransactionState::None),
-        is_guarded: false,
         report: None,
     }
 }

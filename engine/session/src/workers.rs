@@ -1,12 +1,10 @@
 //! Runs blocking work: on the caller's thread if it may block, and otherwise on a worker.
 
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use ringlite_replica::{Error, Result};
-use ringlite_runtime::lock;
 
 /// A worker thread ends after this long without a job.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -56,68 +54,4 @@ pub(crate) async fn run<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'sta
 pub(crate) fn no_thread() -> Error {
     let message = "cannot start a thread for this call: raise the process's limit of threads";
     Error::misuse(rusqlite::ffi::SQLITE_NOMEM, message)
-}
-
-/// Runs the jobs of one session in the order of their submission. It has no thread while it is
-/// idle.
-#[derive(Clone, Default)]
-pub(crate) struct JobQueue(Arc<Mutex<Option<VecDeque<Job>>>>);
-
-impl JobQueue {
-    /// Runs `job` after the earlier ones. It is skipped if the future is dropped before it starts.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        mode: Mode,
-        job: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T> {
-        let (reply, result) = flume::bounded(1);
-        self.submit(mode, move || {
-            if !reply.is_disconnected() {
-                drop(reply.send(job()));
-            }
-        });
-        result.recv_async().await.map_err(|_| no_thread())
-    }
-
-    /// Runs `job` after the earlier ones, without waiting for it.
-    pub(crate) fn submit(&self, mode: Mode, job: impl FnOnce() + Send + 'static) {
-        let mut state = self.lock();
-        if let Some(waiting) = &mut *state {
-            return waiting.push_back(Box::new(job));
-        }
-        let waiting = state.insert(VecDeque::new());
-        if mode == Mode::Async {
-            waiting.push_back(Box::new(job));
-        } else {
-            drop(state);
-            job();
-            state = self.lock();
-        }
-        if state.take_if(|waiting| waiting.is_empty()).is_some() {
-            return;
-        }
-        drop(state);
-        let queue = self.clone();
-        if let Err(error) = spawn(Box::new(move || queue.drain())) {
-            warn!("cannot start a thread: {error}");
-            let abandoned = self.lock().take();
-            drop(abandoned);
-        }
-    }
-
-    fn drain(&self) {
-        loop {
-            let mut state = self.lock();
-            let Some(job) = state.as_mut().and_then(VecDeque::pop_front) else {
-                *state = None;
-                return;
-            };
-            drop(state);
-            job();
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<VecDeque<Job>>> {
-        lock(&self.0)
-    }
 }

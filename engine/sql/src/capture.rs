@@ -15,7 +15,6 @@ use std::ffi::{CStr, CString, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_raft::FormatLevel;
 use ringlite_replica::{DatabaseId, Error, Result};
 use ringlite_syntax::literal::quoted;
 use rusqlite::config::DbConfig;
@@ -147,10 +146,6 @@ impl Recorder {
                     savepoints: Vec::new(),
                 });
             }
-        }
-        let has_level = self.environment.format_level() >= FormatLevel::UNATTENDED;
-        for pending in self.pending.borrow_mut().iter_mut() {
-            pending.log.share_layouts(has_level);
         }
         Ok(())
     }

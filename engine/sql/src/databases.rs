@@ -24,7 +24,7 @@ const RESTART_WAIT: Duration = Duration::from_micros(500);
 /// The files of more databases are synced together with their whole file system.
 const SEPARATE_SYNCS_MAX: usize = 256;
 
-/// Returns false if the call is denied, as it is by the seccomp profile of version 0.3.0.
+/// Returns false if the call is denied, as a seccomp profile may do.
 fn sync_file_system(path: &Path) -> Result<bool, VfsError> {
     let directory = File::open(path).map_err(io_error("sync", path))?;
     match rustix::fs::syncfs(directory) {

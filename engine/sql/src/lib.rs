@@ -65,7 +65,7 @@ pub use limits::remove_default_heap_limit;
 pub use long_work::{Cancelled, LongWrite};
 pub use pinned_pages::{Hashing, PinnedPages};
 use restore::RestoreFile;
-use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_raft::LogIndex;
 use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
     payload::RestoreId,
@@ -235,11 +235,6 @@ impl Sql {
     pub fn pin_foreign_keys(&self, pins: bool) {
         let flag = &self.environment.pins_foreign_keys;
         flag.store(pins, std::sync::atomic::Ordering::Relaxed);
-    }
-
-    /// Sets the cluster's format level, on which some statements depend.
-    pub fn set_format_level(&self, level: FormatLevel) {
-        self.environment.set_format_level(level);
     }
 
     /// Sets the low half of the cluster's id, from which change cursors are derived.

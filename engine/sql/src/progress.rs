@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringlite_replica::{
     Error,
     request::{BatchProgress, Executed, Nanoseconds, StatementResult},
-    rows::{Column, ColumnKind, PackedRows, RowBatch, Value, ValueRef},
+    rows::{Column, ColumnKind, PackedRows, RowBatch, Value, ValueRef, join_declared_type},
     varint::{put_number, take_number},
 };
 
@@ -94,7 +94,7 @@ pub(super) fn script(counts: Executed, point: ResumePoint) -> Vec<u8> {
     out
 }
 
-/// Prepends the id of the write's user. Earlier versions treat such progress as malformed.
+/// Prepends the id of the write's user.
 pub(super) fn of_user(user: Option<i64>, progress: Vec<u8>) -> Vec<u8> {
     let Some(user) = user.filter(|_| !progress.is_empty()) else {
         return progress;
@@ -381,8 +381,9 @@ fn put_rows<'a>(
     for (index, column) in columns.iter().enumerate() {
         let kind = COLUMN_KINDS.iter().position(|kind| *kind == column.kind)?;
         let declared = declared.get(index).map_or("", String::as_str);
-        fits(out, column.name.len() + declared.len())?;
-        put_bytes(out, kind as u64, column.name.as_bytes());
+        let name = join_declared_type(column);
+        fits(out, name.len() + declared.len())?;
+        put_bytes(out, kind as u64, name.as_bytes());
         put_bytes(out, 0, declared.as_bytes());
     }
     for value in values {
@@ -407,7 +408,11 @@ fn take_rows(from: &mut &[u8]) -> Option<PackedRows> {
     for _ in 0..take_number::<u16>(from)? {
         let (kind, name) = take_text(from)?;
         let kind = *COLUMN_KINDS.get(kind as usize)?;
-        columns.push(Column { name, kind });
+        columns.push(Column {
+            name,
+            kind,
+            declared_type: None,
+        });
         declared.push(take_text(from)?.1);
     }
     let width = columns.len();

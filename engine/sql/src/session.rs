@@ -171,7 +171,7 @@ impl SqlSession {
     /// Makes the next run record its progress as this tagged write. Returns the work to run.
     pub(super) fn record(&mut self, recorded: RecordedWork) -> Work {
         self.recording
-            .set_write(&self.connection, self.session.access.as_ref(), recorded)
+            .set_write(self.session.access.as_ref(), recorded)
     }
 
     /// Runs one unit of work, within the limits that were given to the session's watch.
@@ -212,9 +212,9 @@ impl SqlSession {
                 return Outcome::Failed(error);
             }
             let access = self.session.access.as_ref();
-            if let Some(outcome) = self
-                .recording
-                .begin_run(&self.connection, access, &mut work)
+            let declares_types = self.session.options.declares_types;
+            if let Some(outcome) =
+                (self.recording).begin_run(&self.connection, access, declares_types, &mut work)
             {
                 return outcome;
             }

@@ -4,10 +4,9 @@
 //! from one to the next.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ringlite_raft::FormatLevel;
 use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
 use ringlite_runtime::lock;
 use ringlite_statistics::Totals;
@@ -277,7 +276,6 @@ pub struct Environment {
     pub(super) statement_totals: Option<Arc<Totals>>,
     /// The directory for temporary files.
     pub temporary_directory: Arc<Path>,
-    format_level: Arc<AtomicU16>,
     leader_period: Arc<AtomicU64>,
     pub(super) tenure: Arc<Tenure>,
     leader_clock: Arc<Mutex<LeaderClock>>,
@@ -291,7 +289,6 @@ impl Environment {
             functions: Functions::default(),
             statement_totals: None,
             temporary_directory: temporary_directory.into(),
-            format_level: Arc::default(),
             leader_period: Arc::default(),
             tenure: Arc::default(),
             leader_clock: Arc::default(),
@@ -311,14 +308,6 @@ impl Environment {
 
     pub(super) fn now(&self) -> Timestamp {
         lock(&self.leader_clock).now()
-    }
-
-    pub(super) fn format_level(&self) -> FormatLevel {
-        FormatLevel(self.format_level.load(Ordering::Relaxed))
-    }
-
-    pub(super) fn set_format_level(&self, level: FormatLevel) {
-        self.format_level.store(level.0, Ordering::Relaxed);
     }
 }
 

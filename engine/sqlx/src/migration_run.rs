@@ -128,19 +128,16 @@ impl Run {
         waiting: &Waiting,
     ) -> Result<(), MigrateError> {
         let had_lock = self.lock.is_held();
-        while let Some(claim) = waiting.retry(|| history.first_claim()).await? {
+        while let Some(version) = waiting.retry(|| history.first_claim()).await? {
             if waiting.is_nested() {
-                if claim.may_run_without_lock || self.lock.read().await?.is_some() {
+                if self.lock.read().await?.is_some() {
                     let what = "another service may be running a migration: to wait for it, run \
                                 the migrations outside a transaction";
                     return Err(waiting::aborted(what.to_owned()).into());
                 }
-                return Err(MigrateError::Dirty(claim.version));
-            } else if claim.may_run_without_lock {
-                self.lock.release().await;
-                waiting.pause().await?;
+                return Err(MigrateError::Dirty(version));
             } else if self.lock.is_held() {
-                return Err(MigrateError::Dirty(claim.version));
+                return Err(MigrateError::Dirty(version));
             } else {
                 self.lock.acquire(waiting).await?;
             }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ringlite_replica::rows::{ColumnKind, RowBatch, Value, split_declared_type};
+use ringlite_replica::rows::{RowBatch, Value};
 use sqlx_core::Error;
 use sqlx_core::column::{Column, ColumnIndex};
 use sqlx_core::row::Row;
@@ -21,21 +21,16 @@ pub struct RingliteColumn {
 impl RingliteColumn {
     pub(crate) fn all_of(batch: &RowBatch) -> Arc<[Self]> {
         let columns = batch.columns.iter().enumerate().map(|(ordinal, column)| {
-            let (name, declared) = split_declared_type(&column.name);
             let mut values = batch.rows.iter().map(|row| &row[ordinal]);
-            let type_info = match (declared, column.kind) {
-                (Some(declared), _) => RingliteTypeInfo::of_declared(declared),
-                // A leader of version 0.3.0 reports only booleans and dates.
-                (None, ColumnKind::Boolean) => RingliteTypeInfo::Boolean,
-                (None, ColumnKind::DateTime) => RingliteTypeInfo::DateTime,
-                (None, ColumnKind::Plain) => RingliteTypeInfo::of(
+            let type_info = match &column.declared_type {
+                Some(declared) => RingliteTypeInfo::of_declared(declared),
+                None => RingliteTypeInfo::of(
                     (values.find(|value| **value != Value::Null)).unwrap_or(&Value::Null),
                 ),
             };
-            let name = name.to_owned();
             Self {
                 ordinal,
-                name,
+                name: column.name.clone(),
                 type_info,
             }
         });

@@ -1,5 +1,6 @@
 //! Query results: columns, values and batches of rows.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,25 +43,35 @@ pub struct Column {
     pub name: String,
     /// The meaning of its declared type.
     pub kind: ColumnKind,
+    /// Its declared type, which is empty for an expression. `None` unless the session has requested
+    /// it, as those of the sqlx driver do.
+    pub declared_type: Option<String>,
 }
 
-/// A declared type travels in the name, because `Column` is a released type with public fields.
+/// On the wire and in a stored write result, a declared type follows its name after this.
 const TYPE_SEPARATOR: char = '\x1f';
 
-/// The columns, with these declared types at the end of their names.
-pub fn append_declared_types(columns: &[Column], types: &[String]) -> Arc<[Column]> {
-    let typed = columns.iter().zip(types).map(|(column, declared)| {
-        let declared = declared.replace(TYPE_SEPARATOR, " ");
-        let name = format!("{}{TYPE_SEPARATOR}{declared}", column.name);
-        Column { name, ..*column }
-    });
-    typed.collect()
+/// The name of a column in those encodings.
+pub fn join_declared_type(column: &Column) -> Cow<'_, str> {
+    let Some(declared) = &column.declared_type else {
+        return Cow::Borrowed(&column.name);
+    };
+    let declared = declared.replace(TYPE_SEPARATOR, " ");
+    Cow::Owned(format!("{}{TYPE_SEPARATOR}{declared}", column.name))
 }
 
-/// Splits a name from [`append_declared_types`]. Leaders of version 0.3.0 append nothing.
-pub fn split_declared_type(name: &str) -> (&str, Option<&str>) {
-    let parts = name.rsplit_once(TYPE_SEPARATOR);
-    parts.map_or((name, None), |(name, declared)| (name, Some(declared)))
+/// Reverses [`join_declared_type`]. A name may contain the separator, so call this only for a
+/// session that has requested declared types.
+pub fn split_declared_types(columns: &[Column]) -> Arc<[Column]> {
+    let split = |column: &Column| match column.name.rsplit_once(TYPE_SEPARATOR) {
+        Some((name, declared)) => Column {
+            name: name.to_owned(),
+            kind: column.kind,
+            declared_type: Some(declared.to_owned()),
+        },
+        None => column.clone(),
+    };
+    columns.iter().map(split).collect()
 }
 
 /// A batch of rows. A large result consists of several batches.

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use ringlite::{Function, Node, NodeBuilder, Statements};
+use ringlite::{Function, Node, NodeBuilder};
 
 use crate::embedded_cluster::Cluster;
 use crate::forwarding::connections_to;
@@ -85,18 +85,4 @@ fn a_client_that_disconnects_cancels_its_statement_on_the_leader() {
     started.recv_timeout(TIMEOUT).unwrap();
     drop(client);
     assert!(has_inserted(send(cluster.followers()[0], INSERT)));
-}
-
-#[test]
-fn a_leader_below_the_level_of_links_gets_the_protocols_of_its_release() {
-    let cluster = start(|builder| builder.format_level_max(8));
-    let follower = cluster.followers()[0];
-    assert!(has_inserted(send(follower, INSERT)));
-    let database = follower.database("app").unwrap();
-    database.execute(INSERT, ()).unwrap();
-    database.write(|tx| tx.execute(INSERT, ())).unwrap();
-    assert_eq!(
-        database.query_as::<i64>("SELECT count(*) FROM t", ()),
-        Ok(vec![3])
-    );
 }

@@ -1,4 +1,4 @@
-//! Typed errors on the wire, and their compatibility with releases that have only texts.
+//! Typed errors on the wire, and the untyped ones of dqlite's protocol.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -120,7 +120,7 @@ fn kinds_and_reasons_of_later_versions_are_tolerated() {
     assert_eq!(decoded(&bytes), sqlite(5, &error.to_string()));
 }
 
-/// A connection that announces nothing, as that of a dqlite client or an older node.
+/// A connection that announces nothing, as that of a dqlite client.
 struct Untyped(TcpStream);
 
 impl Untyped {
@@ -158,15 +158,13 @@ fn only_a_client_that_announces_typed_errors_gets_them() {
 
     leader.drop_database("app").unwrap();
     let error = typed.execute("CREATE TABLE t (a)", &[]).unwrap_err();
-    // Only a typed failure has the current wording.
-    assert!(error.to_string().contains("to continue"), "{error}");
     assert_eq!(typed.typed_error(error), Error::database_dropped("app"));
     let failure = untyped.ask(&Request::ExecuteSql {
         database: 0,
         sql: "CREATE TABLE t (a)".into(),
         parameters: Vec::new(),
     });
-    let message = "the database \"app\" was dropped; open it again to go on".into();
+    let message = "the database \"app\" was dropped; open it again to continue".into();
     assert_eq!(failure, Response::Failure { code: 14, message });
 
     // This also works before a database is open.
@@ -178,104 +176,17 @@ fn only_a_client_that_announces_typed_errors_gets_them() {
 }
 
 #[test]
-fn older_nodes_get_the_texts_that_they_match() {
-    for error in examples() {
-        let text = error.released_text();
-        match error {
-            Error::Busy { .. } => {
-                let what = text.strip_prefix("busy: ").unwrap();
-                assert!(what.strip_suffix("; retry later").unwrap().len() <= 256);
-            }
-            Error::NoDatabaseOpened => assert_eq!(text, "no database opened"),
-            Error::NotLeader { .. } | Error::Removed => assert!(text.starts_with("not leader")),
-            // No release has them.
-            Error::ResultLost | Error::LeaderRequired => continue,
-            _ => {}
-        }
-        assert_eq!(Error::from_released_text(Some(error.code()), text), error);
-    }
-}
-
-#[test]
-fn busy_texts_of_1d1f9ef_give_the_same_errors() {
-    use BusyReason as Busy;
-    #[rustfmt::skip]
-    let texts = [
-        (Busy::ResultTooLarge, "the result is larger than may be given at once: read it in a \
-            transaction, or less of it"),
-        (Busy::WriteLock, "another transaction has held the database's write lock all the time"),
-        (Busy::LongCreateIndex, "a long CREATE INDEX has held the database's write lock all the \
-            time (`ringlite cluster status` shows its progress, `ringlite cluster stop` ends it)"),
-        (Busy::WriterQueueFull, "too many writers wait for this database"),
-        (Busy::SessionQueueFull, "too many requests wait for what the session runs"),
-        (Busy::PreparedStatements, "the session holds too many prepared statements: finalize some"),
-        (Busy::ReaderQueueFull, "too many reads wait for a thread"),
-        (Busy::IndexQueueFull, "too many reads wait for what this node has not applied"),
-        (Busy::IndexNotApplied, "this node has not applied the index that was asked for"),
-        (Busy::DatabaseIncomplete, "this node has not got all that belongs to the file of the \
-            database yet"),
-        (Busy::DigestsPending, "as many digests as may be wait for what they ask for to be \
-            applied"),
-        (Busy::DigestsRunning, "as many digests as may be at once are being taken"),
-        (Busy::Restores, "as many files as may be at once are being restored"),
-        (Busy::MemberChangesPending, "as many changes of members as may wait are waiting"),
-        (Busy::LeadershipTransfer, "leadership is being handed over already"),
-        (Busy::QuorumAtRisk, "without it, those of the voters that answer would be no majority: \
-            bring the others back, or remove one of them first"),
-        (Busy::MemberUnreachable, "the member is not there: it will vote when its node runs and \
-            has caught up"),
-        (Busy::MemberLagging, "the member has not caught up yet"),
-        (Busy::AddressInUse, "the node that has this address answers"),
-        (Busy::ShardsLagging, "the first shard has done it, and others have not followed yet: \
-            leave the node running until `ringlite cluster status ADDR` says that all shards \
-            follow"),
-        (Busy::WrongPasswords, "too many passwords from there were wrong, or are being checked"),
-    ];
-    for (reason, what) in texts {
-        for code in [Some(5), None] {
-            let error = Error::from_released_text(code, format!("busy: {what}; retry later"));
-            assert_eq!(error, Error::busy(reason));
-        }
-    }
-}
-
-#[test]
-fn other_texts_of_1d1f9ef_give_the_same_errors() {
-    let parse = |code, text: &str| Error::from_released_text(Some(code), text.into());
-    #[rustfmt::skip]
-    let texts = [
-        (led_by(2, "db2:9001"), "not leader (the leader is node 2 at db2:9001)"),
-        (Error::Removed, "not leader: this node was removed from the cluster; ask one of its \
-            members, or start it with an empty data directory and --join to make it a new one"),
-        (Error::Stopped, "the node has stopped"),
-        (Error::OutcomeUnknown, "the outcome is unknown: leadership was lost, or the request was \
-            ended, after something of it had been committed"),
-        (stale(20, 10), "this node has not heard of a leader for 20 ms, and at most 10 ms was \
-            asked for: read elsewhere"),
-        (stale(u64::MAX, 10), "this node has not heard of a leader yet, and at most 10 ms was \
-            asked for: read elsewhere"),
-        (Error::AlreadyOpen, "a database for this connection is already open"),
-        (Error::database_replaced("a"), "the database \"a\" was replaced by a restored file; open \
-            it again to go on"),
-    ];
-    for (error, text) in texts {
-        assert_eq!(parse(error.code(), text), error);
-    }
-    #[rustfmt::skip]
-    let kinds = [
-        (ErrorKind::SnapshotTooOld, 516, "snapshot too old: this read has held its snapshot for \
-            longer than the limit that --read-time sets"),
-        (ErrorKind::StatementTimeout, 9, "the statement ran for longer than 5 ms"),
-        (ErrorKind::Sqlite, 516, "abort due to ROLLBACK"),
-        (ErrorKind::Sqlite, 14, "unable to open database file"),
-        (ErrorKind::Sqlite, 1, "no such table: t"),
-        (ErrorKind::Sqlite, 8, "attempt to write a readonly database"),
-        (ErrorKind::Misuse, 8, "a read at this level cannot write: use execute, or a transaction"),
-        (ErrorKind::Misuse, 1, "nonempty statement tail"),
-        (ErrorKind::Misuse, 516, "the transaction was rolled back"),
-    ];
-    for (kind, code, text) in kinds {
-        assert_eq!(parse(code, text).kind(), kind, "{text}");
+fn an_untyped_failure_keeps_its_code_and_its_message() {
+    for (kind, code, text) in [
+        (ErrorKind::NoDatabaseOpened, 12, "no database opened"),
+        // A trigger can raise any message.
+        (ErrorKind::Sqlite, 1811, "no database opened"),
+        (ErrorKind::Misuse, 12, "no such statement is running"),
+        (ErrorKind::Sqlite, 5, "too many clients"),
+    ] {
+        let error = Error::of_untyped(code, text.into());
+        assert_eq!((error.kind(), error.code()), (kind, code));
+        assert_eq!(error.to_string(), text);
     }
 }
 
@@ -292,17 +203,5 @@ proptest! {
         if let Ok(Response::TypedFailure { error, .. }) = Response::decode(0, 0x80, &bytes[8..]) {
             prop_assert_eq!(decoded(&encoded(&error)), *error);
         }
-    }
-
-    #[test]
-    fn any_text_of_an_older_node_keeps_its_code(
-        error in proptest::sample::select(examples()),
-        length in 0..120_usize,
-        tail in "[ -~ä]{0,12}",
-    ) {
-        let text: String = error.released_text().chars().take(length).collect();
-        let parsed = Error::from_released_text(Some(error.code()), text + &tail);
-        prop_assert_eq!(parsed.code(), error.code());
-        prop_assert_eq!(decoded(&encoded(&parsed)), parsed);
     }
 }

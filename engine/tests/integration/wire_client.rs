@@ -87,6 +87,7 @@ fn batch(rows: &[i64], complete: bool) -> Response {
     let columns = [Column {
         name: "a".into(),
         kind: ColumnKind::Plain,
+        declared_type: None,
     }]
     .into_iter()
     .collect();

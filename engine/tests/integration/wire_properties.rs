@@ -228,10 +228,13 @@ fn database_request() -> impl Strategy<Value = Request> {
 
 fn batch() -> impl Strategy<Value = RowBatch> {
     (vec(text(), 0..40), any::<bool>()).prop_flat_map(|(names, complete)| {
-        let kind = ColumnKind::Plain;
         let columns: Arc<[Column]> = names
             .into_iter()
-            .map(|name| Column { name, kind })
+            .map(|name| Column {
+                name,
+                kind: ColumnKind::Plain,
+                declared_type: None,
+            })
             .collect();
         let rows_max = if columns.is_empty() { 0 } else { 10 };
         vec(vec(value(), columns.len()), 0..=rows_max).prop_map(move |rows| RowBatch {

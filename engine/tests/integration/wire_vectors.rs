@@ -53,6 +53,7 @@ fn plain(names: &[&str]) -> Arc<[Column]> {
     let column = |name: &&str| Column {
         name: (*name).to_owned(),
         kind: ColumnKind::Plain,
+        declared_type: None,
     };
     names.iter().map(column).collect()
 }
@@ -247,6 +248,7 @@ fn declared_types_change_the_codes_of_what_suits_them() {
         .map(|kind| Column {
             name: "c".into(),
             kind,
+            declared_type: None,
         })
         .into_iter()
         .collect();

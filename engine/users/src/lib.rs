@@ -230,7 +230,7 @@ impl Users {
     }
 
     /// Whether the password with which an account has logged in, if any, is still valid.
-    pub fn has_current_password(&self, account: Account) -> bool {
+    fn has_current_password(&self, account: Account) -> bool {
         let state = self.read();
         let holder = state.holder(account);
         holder.is_none_or(|it| it.password.as_deref() == state.password(&it.principal))

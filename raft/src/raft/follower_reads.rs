@@ -36,9 +36,8 @@ impl FollowerReads {
 }
 
 impl Raft {
-    /// Requests the read index from the leader, which must support
-    /// [`FormatLevel::FOLLOWER_READS`](crate::FormatLevel). Returns the request's number, which
-    /// exceeds all earlier ones, or `None` if this node follows no leader.
+    /// Requests the read index from the leader. Returns the request's number, which exceeds all
+    /// earlier ones, or `None` if this node follows no leader.
     ///
     /// The response is an [`Effect::LeaderIndex`], unless a message is lost or the leader fails.
     pub fn request_read_index(&mut self) -> Option<u64> {

@@ -1,4 +1,4 @@
-"""Programs written against a released wheel keep working.
+"""Programs written against the wheel of the last release keep working.
 
 `python test_released_api.py` prints the API of the installed wheel, for `tests/testdata`.
 """
@@ -12,7 +12,7 @@ from typing import NoReturn
 
 import ringlite
 
-TESTDATA = Path(__file__).parents[2] / "testdata"
+RELEASED = Path(__file__).parents[2] / "testdata/python-api.txt"
 PROTOCOLS = {"__enter__", "__exit__", "__iter__", "__next__", "__getitem__", "__len__"}
 CONSTRUCTED = {"Aggregate", "Change", "ChangeBatch", "Cluster", "Collation", "Connection"}
 CONSTRUCTED |= {"Function", "Node"}
@@ -55,7 +55,7 @@ def module_facts() -> Iterator[str]:
         yield name
         if inspect.isclass(value) and issubclass(value, Exception):
             yield from (f"{name} is a {base.__name__}" for base in value.__mro__[1:-2])
-        elif inspect.isfunction(value) or name in CONSTRUCTED:
+        elif inspect.isfunction(value) or inspect.isbuiltin(value) or name in CONSTRUCTED:
             yield from signature_facts(name, value)
     codes = [name for name in dir(ringlite) if name.startswith("SQLITE_")]
     for name in ("apilevel", "paramstyle", "threadsafety", *codes):
@@ -76,8 +76,7 @@ def api(cluster: ringlite.Cluster) -> set[str]:
 
 
 def test_every_released_name_and_parameter_remains(cluster: ringlite.Cluster) -> None:
-    files = TESTDATA.glob("*/python-api.txt")
-    released = {fact for file in files for fact in file.read_text().splitlines()}
+    released = set(RELEASED.read_text().splitlines())
     assert {"Cursor.fetchmany takes size = None", "Changes.poll requires 2 arguments"} <= released
     assert sorted(released - api(cluster)) == []
 

@@ -21,12 +21,12 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// An error survives a round trip, whether it was typed or parsed from an older node's text.
+/// An error survives a round trip, whether it was typed or not.
 fn check_failure(schema: u8, body: &[u8]) {
     let error = match Response::decode(0, schema, body) {
         Ok(Response::TypedFailure { error, .. }) => *error,
         Ok(Response::Failure { code, message }) => {
-            ringlite::Error::from_released_text(i32::try_from(code).ok(), message)
+            ringlite::Error::of_untyped(i32::try_from(code).unwrap_or(1), message)
         }
         _ => return,
     };

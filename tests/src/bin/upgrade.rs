@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use ringlite_tests::upgrade::{End, Version, upgrade};
+use ringlite_tests::upgrade::{End, Version, upgrade, upgrade_whole_cluster};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -19,6 +19,9 @@ struct Arguments {
     /// The `ringlite` of the released version
     #[arg(long, value_name = "PATH")]
     released: PathBuf,
+    /// Stop all nodes for the upgrade, as a release below format level 10 requires
+    #[arg(long)]
+    whole_cluster: bool,
 }
 
 /// In which order the nodes are upgraded, of which 0 leads at first.
@@ -44,11 +47,17 @@ fn main() -> ExitCode {
         arguments: ["--election-timeout", "250ms"].map(str::to_owned).to_vec(),
     };
     let (older, newer) = (version(&arguments.released), version(&own));
+    // Beside the program, as a disk of memory may take no direct IO.
+    let parent = own.parent().expect("a program is in a directory");
+    let new_directory = || tempfile::tempdir_in(parent).expect("it can be written");
     for end in [End::Stopped, End::Killed] {
+        if arguments.whole_cluster {
+            upgrade_whole_cluster(new_directory().path(), [&older, &newer], end);
+            println!("{end:?}: no row is lost");
+            continue;
+        }
         for order in ORDERS {
-            // Beside the program, as a disk of memory may take no direct IO.
-            let directory = own.parent().map(tempfile::tempdir_in);
-            let directory = directory.expect("a directory").expect("it can be written");
+            let directory = new_directory();
             let pauses = upgrade(directory.path(), [&older, &newer], order, end);
             let pauses: Vec<_> = pauses.iter().map(Duration::as_millis).collect();
             println!("{end:?} in the order {order:?}: at most {pauses:?} ms without a commit");

@@ -55,7 +55,7 @@ struct Client {
 struct Call {
     write: Write,
     pending: PendingWrite,
-    /// Whether its node knew at the start that the cluster records write ids.
+    /// Whether its node knew at the start of a committed entry from which the log records ids.
     is_recorded: bool,
     is_in_doubt: bool,
     deadline: u64,
@@ -79,7 +79,7 @@ impl Counters {
         let mut random = Random::new(!seed);
         let is_on = settings.mode == Mode::Recoverable
             && settings.scheme.is_none()
-            && (settings.first_format_level_max >= FormatLevel::WRITE_IDS || random.per_mille(400));
+            && random.per_mille(600);
         let clients = (0..CLIENTS * usize::from(is_on)).map(|_| Client {
             home: random.below(settings.size as u64) as usize,
             ids: WriteIds::new(random.number()),
@@ -190,7 +190,8 @@ impl Cluster {
         Some(Call {
             write,
             pending: (write.key()).map_or_else(|| ids.begin(), |key| ids.begin_with_key(key)),
-            is_recorded: replica.log_position().is_recorded,
+            is_recorded: replica.format_level() >= FormatLevel::WRITE_IDS
+                && replica.consensus().configuration_index <= replica.consensus().commit,
             is_in_doubt: false,
             deadline,
             connection: None,
@@ -326,9 +327,6 @@ impl Cluster {
                 !call.is_recorded || write.shape == Shape::ChangesSession,
                 "{write:?} has an unknown outcome although the cluster records it"
             ),
-            Err(Error::Misuse { what, .. }) if what.starts_with("idempotency keys") => {
-                assert!(!call.is_recorded, "{what}");
-            }
             reply => {
                 if write.is_acknowledged_by(&reply) {
                     self.counters.expect(&write, 1);

@@ -11,6 +11,7 @@ use super::cluster::Cluster;
 use super::node::{Identity, Node};
 use super::strangers::Stranger;
 use super::tally::Kind;
+use super::upgrade::NEXT_LEVEL;
 
 /// So many nodes run at the same time, at the most.
 const NODES_MAX: usize = 7;
@@ -34,6 +35,13 @@ pub(crate) struct Newcomers {
 }
 
 impl Newcomers {
+    /// Gives the newer version to all that wait.
+    pub(super) fn upgrade(&mut self) {
+        for newcomer in &mut self.waiting {
+            newcomer.format_level_max = NEXT_LEVEL;
+        }
+    }
+
     /// What the version understands of one that waits.
     pub(super) fn format_level_max(&self, incarnation: u64) -> FormatLevel {
         let mut waiting = self.waiting.iter();
@@ -144,10 +152,11 @@ impl Cluster {
         self.newcomers.count += 1;
         // Above those of the founders, and never the same again.
         let incarnation = 100 + self.newcomers.count;
+        let format_level_max = self.version_of_newcomer();
         self.newcomers.waiting.push(Newcomer {
             incarnation,
             address,
-            format_level_max: self.random.one_of(&[FormatLevel(0), FormatLevel::NEWEST]),
+            format_level_max,
             at: self.random.below(self.nodes.len() as u64) as usize,
             asks_at: self.now,
         });
@@ -224,7 +233,7 @@ impl Cluster {
         if let Some(newcomer) = waiting.find(|newcomer| newcomer.incarnation == incarnation) {
             newcomer.at = at.unwrap_or(newcomer.at);
             if matches!(error, Error::Misuse { .. }) && newcomer.format_level_max < level {
-                newcomer.format_level_max = FormatLevel::NEWEST;
+                newcomer.format_level_max = NEXT_LEVEL;
                 self.tally.count(Kind::TooOld);
             }
             newcomer.asks_at = soon;

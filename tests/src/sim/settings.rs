@@ -6,6 +6,7 @@ use ringlite_replica::{Config, RoleTargets};
 use super::adversary::Scheme;
 use super::node::Identity;
 use super::random::Random;
+use super::upgrade::NEXT_LEVEL;
 
 /// How much may break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +66,10 @@ pub(crate) struct Settings {
 }
 
 fn first_format_level_max(scheme: Option<Scheme>, random: &mut Random) -> FormatLevel {
-    let newest = FormatLevel::NEWEST;
     match scheme {
-        None => random.one_of(&[FormatLevel(0), FormatLevel(2), FormatLevel(3), newest]),
-        Some(_) => newest,
+        // Databases from level 9 have no digest.
+        None => random.one_of(&[FormatLevel(9), FormatLevel::NEWEST, NEXT_LEVEL]),
+        Some(_) => NEXT_LEVEL,
     }
 }
 

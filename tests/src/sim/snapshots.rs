@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringlite::internals::snapshot_stream::{
     Arrival, BLOCKS_AHEAD_MAX, Departure, Frame, Position, Progress,
 };
-use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_raft::LogIndex;
 use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
 
 use super::cluster::{Cluster, DIGESTED};
@@ -239,7 +239,7 @@ impl Cluster {
         let Member::Receives(arrival) = &mut connection.member else {
             panic!("{frame:?} comes before an offer");
         };
-        let is_chunk = matches!(frame, Frame::Chunk { .. } | Frame::Delta(_));
+        let is_chunk = matches!(frame, Frame::Delta(_));
         if is_chunk && self.nodes[to].disk.health.is_full {
             self.tally.count(Kind::DiskFull);
             return Verdict::Breaks;
@@ -282,10 +282,8 @@ impl Cluster {
         }
         self.tally
             .add(Kind::SnapshotOverwrites, head.overwrites.into());
-        let understands = |at: usize| self.nodes[at].format_level_max >= FormatLevel::COMPRESSION;
-        let compares = understands(from) && understands(to);
         // With few blocks, the leader has to wait for hashes even in a small database.
-        let blocks_ahead = compares.then(|| self.random.one_of(&[8, 40, BLOCKS_AHEAD_MAX]));
+        let blocks_ahead = self.random.one_of(&[8, 40, BLOCKS_AHEAD_MAX]);
         let area = &self.nodes[to].disk.staged.area;
         let (arrival, frames) = Arrival::begin(area, head, blocks_ahead).expect("a directory");
         let resumes = arrival.position() != Position::default();

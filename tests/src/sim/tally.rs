@@ -137,6 +137,7 @@ kinds! {
     RoleAssigned "roles given by an operator",
     Reconfigured "changes of members committed",
     Upgraded "nodes started with a newer version",
+    ClusterUpgraded "clusters stopped for a newer version",
     TooOld "newcomers refused as their version is too old",
     ToldRemoved "nodes that learned that they were removed",
     TransferInCalm "transfers under clients that hear nothing but \"not leader\"",

@@ -1,5 +1,5 @@
-//! Upgrades under the storm: nodes begin with an older version, which understands format level 0
-//! only, and any start may be the first one of the newer version.
+//! Upgrades under the storm. From a level that is served, any start may be the first one of the
+//! next version. From an older level, all nodes are stopped for it.
 
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::{Input, member::Member};
@@ -10,20 +10,53 @@ use super::tally::Kind;
 
 /// How many of a thousand starts bring the newer version.
 const UPGRADES_PER_MILLE: u64 = 400;
+/// The same where that stops the whole cluster.
+const STOPS_PER_MILLE: u64 = 100;
+/// The level of the newer version. It adds no format.
+pub(super) const NEXT_LEVEL: FormatLevel = FormatLevel(FormatLevel::NEWEST.0 + 1);
 
 impl Cluster {
     /// A node is about to start, perhaps with the newer version.
     pub(super) fn perhaps_upgrade(&mut self, at: usize) {
-        if self.is_stormy && self.random.per_mille(UPGRADES_PER_MILLE) {
+        let per_mille = match self.is_too_old(at) {
+            true => STOPS_PER_MILLE,
+            false => UPGRADES_PER_MILLE,
+        };
+        if self.is_stormy && self.random.per_mille(per_mille) {
             self.upgrade(at);
         }
     }
 
+    fn is_too_old(&self, at: usize) -> bool {
+        self.nodes[at].format_level_max < FormatLevel::OLDEST_SERVED
+    }
+
+    /// Upgrades a node that does not run. If it is too old, the others stop and are upgraded too.
     fn upgrade(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
-        let before = std::mem::replace(&mut node.format_level_max, FormatLevel::NEWEST);
-        let is_upgrade = before < FormatLevel::NEWEST;
-        self.tally.add(Kind::Upgraded, u64::from(is_upgrade));
+        if !self.is_too_old(at) {
+            let before = std::mem::replace(&mut self.nodes[at].format_level_max, NEXT_LEVEL);
+            return self
+                .tally
+                .add(Kind::Upgraded, u64::from(before < NEXT_LEVEL));
+        }
+        self.tally.count(Kind::ClusterUpgraded);
+        self.newcomers.upgrade();
+        let runs = |other: &usize| self.nodes[*other].process.is_some();
+        let running = Vec::from_iter((0..self.nodes.len()).filter(runs));
+        running.iter().for_each(|other| self.crash(*other, false));
+        for node in &mut self.nodes {
+            node.format_level_max = NEXT_LEVEL;
+        }
+        running.into_iter().for_each(|other| self.start(other));
+    }
+
+    /// The version of a node that is about to join: the cluster's, or else either of the two.
+    pub(super) fn version_of_newcomer(&mut self) -> FormatLevel {
+        let either = self.random.one_of(&[FormatLevel::NEWEST, NEXT_LEVEL]);
+        match self.is_too_old(0) {
+            true => self.nodes[0].format_level_max,
+            false => either,
+        }
     }
 
     /// Something of `from` reaches a node: if the connection is a new one, it has begun with a
@@ -75,9 +108,9 @@ impl Cluster {
     pub(super) fn finish_upgrade(&mut self) {
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
-            if node.process.is_some() && node.format_level_max < FormatLevel::NEWEST {
-                self.upgrade(at);
+            if node.process.is_some() && node.format_level_max < NEXT_LEVEL {
                 self.crash(at, false);
+                self.upgrade(at);
                 self.start(at);
                 let leads = |cluster: &mut Cluster| cluster.leader().is_some();
                 self.settle("a leader after an upgrade", leads);
@@ -96,6 +129,6 @@ impl Cluster {
             let at = self.position(member.id);
             at.is_none_or(|at| self.nodes[at].process.is_none())
         };
-        known.format_level() == FormatLevel::NEWEST || known.members().iter().any(is_gone)
+        known.format_level() == NEXT_LEVEL || known.members().iter().any(is_gone)
     }
 }

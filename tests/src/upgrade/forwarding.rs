@@ -35,16 +35,10 @@ pub(super) struct Forwarding {
     threads: Vec<JoinHandle<()>>,
     embedded: Option<Node>,
     stop: Arc<AtomicBool>,
-    /// By node number.
-    is_upgraded: [bool; 3],
 }
 
 struct Writer {
     name: String,
-    /// The number of its node, unless that is the embedded one.
-    node: Option<usize>,
-    /// Whether the older version has this front end.
-    is_in_older: bool,
     ledger: Arc<Mutex<Ledger>>,
 }
 
@@ -86,30 +80,24 @@ impl Forwarding {
             threads: Vec::new(),
             embedded: Some(embedded),
             stop: Arc::default(),
-            is_upgraded: [false; 3],
         };
-        load.spawn(
-            "the embedded node",
-            None,
-            true,
-            FrontEnd::Embedded(database),
-        );
+        load.spawn("the embedded node".into(), FrontEnd::Embedded(database));
         for (number, address) in addresses.into_iter().enumerate() {
-            let (http, node) = (Http::new(address), Some(number));
-            let [has_rqlite, has_hrana] = ["/livez", "/v2"].map(|path| http.serves(path));
-            load.spawn("rqlite", node, has_rqlite, FrontEnd::Rqlite(http.clone()));
-            load.spawn("Hrana", node, has_hrana, FrontEnd::Hrana(http));
+            let http = Http::new(address);
+            load.spawn(
+                format!("rqlite at node {number}"),
+                FrontEnd::Rqlite(http.clone()),
+            );
+            load.spawn(format!("Hrana at node {number}"), FrontEnd::Hrana(http));
         }
-        load.wait(nodes);
+        load.wait();
         load
     }
 
-    fn spawn(&mut self, name: &str, node: Option<usize>, is_in_older: bool, front_end: FrontEnd) {
+    fn spawn(&mut self, name: String, front_end: FrontEnd) {
         let (id, ledger) = (self.writers.len(), Arc::<Mutex<Ledger>>::default());
         self.writers.push(Writer {
-            name: node.map_or(name.to_owned(), |node| format!("{name} at node {node}")),
-            node,
-            is_in_older,
+            name,
             ledger: Arc::clone(&ledger),
         });
         let stop = Arc::clone(&self.stop);
@@ -127,25 +115,15 @@ impl Forwarding {
         }));
     }
 
-    /// Records which version a node runs.
-    pub(super) fn set_upgraded(&mut self, node: usize, is_upgraded: bool) {
-        self.is_upgraded[node] = is_upgraded;
-    }
-
-    /// Waits until every front end has served more rows, if both its node and the leader have it.
-    pub(super) fn wait(&self, nodes: &Nodes) {
+    /// Waits until every front end has served more rows.
+    pub(super) fn wait(&self) {
         for writer in &self.writers {
             writer.ledger.lock().unwrap().streak = 0;
         }
         for writer in &self.writers {
-            let has_it = |node: usize| writer.is_in_older || self.is_upgraded[node];
             wait_until(&format!("served by {}", writer.name), || {
-                let leader = nodes.at(nodes.leader().address());
-                let is_expected = writer
-                    .node
-                    .is_none_or(|node| has_it(node) && has_it(leader));
                 let ledger = writer.ledger.lock().unwrap();
-                (!is_expected || ledger.streak >= STREAK)
+                (ledger.streak >= STREAK)
                     .then_some(())
                     .ok_or_else(|| ledger.last_error.clone())
             });
@@ -154,7 +132,7 @@ impl Forwarding {
 
     /// Stops the load, removes the embedded node from the cluster, and checks the rows.
     pub(super) fn finish(&mut self, nodes: &Nodes) {
-        self.wait(nodes);
+        self.wait();
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             thread.join().expect("a writer does not panic");
@@ -255,11 +233,6 @@ impl Http {
             .timeout_global(Some(Duration::from_secs(20)));
         let agent = configuration.build().into();
         Self { agent, address }
-    }
-
-    fn serves(&self, path: &str) -> bool {
-        let response = self.agent.get(format!("http://{}{path}", self.address));
-        response.call().is_ok_and(|it| it.status() == 200)
     }
 
     fn post(&self, path: &str, body: &Value) -> Result<Value> {

@@ -367,24 +367,6 @@ fn a_consumer_needs_the_permission_to_read_all_the_time() {
     assert!(!child.wait().unwrap().success());
 }
 
-#[test]
-fn capture_needs_every_member_to_understand_it() {
-    let (_directory, nodes) = start(1, &["--format-level-max", "7"]);
-    let address = &nodes.addresses()[0];
-    let error = results(
-        address,
-        "/db/execute",
-        &json!(["PRAGMA capture_changes = '*'"]),
-    );
-    assert!(
-        error[0]["error"]
-            .as_str()
-            .unwrap()
-            .contains("format level 8"),
-        "{error}"
-    );
-}
-
 /// The slow query keeps the first leader's connections open while the other node leads.
 #[test]
 fn a_returning_leader_captures_what_another_has_turned_on() {

@@ -1,11 +1,7 @@
 //! Cluster-wide settings hold under every leader, and change with a restart that names them.
 
-use std::process::Command;
-use std::time::Duration;
-
 use ringlite::{Client, Node, Value};
 use ringlite_tests::nodes::{Nodes, wait_until};
-use ringlite_tests::process;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -111,24 +107,4 @@ fn an_embedded_node_applies_and_stores_the_setting_before_its_first_statement() 
         }
         node.stop().unwrap();
     }
-}
-
-#[test]
-fn foreign_keys_cannot_be_turned_off_below_format_level_4() {
-    let directory = directory();
-    let mut command = Command::new(PROGRAM);
-    command.arg("serve").arg(directory.path().join("alone"));
-    command.args(["--listen", "127.0.0.1:0", "--format-level-max", "3"]);
-    command.args(["--foreign-keys", "off"]);
-    let refused = process::run(&mut command, b"", Duration::from_secs(60));
-    assert!(refused.refusal().contains("needs format level 4"));
-
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "3"]);
-    nodes.set_arguments(&["--foreign-keys", "off"]);
-    let joined = nodes.join();
-    wait_until("an error", || {
-        let words = nodes.words(joined);
-        let has_stopped = words.contains("the node stopped: --foreign-keys off needs format level");
-        has_stopped.then_some(()).ok_or(words)
-    });
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use ringlite::{Client, ClientOptions};
 use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::proxy::Proxy;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -390,16 +391,6 @@ fn the_members_of_a_clone_never_contact_the_original() {
 }
 
 #[test]
-fn an_unused_node_moves_to_a_cluster_at_a_lower_format_level() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "9"]);
-    nodes.set_arguments(&[]);
-    let unused = run_alone(&mut nodes, None);
-    start_with_join(&mut nodes, unused, &[0]);
-    wait_for_status(&nodes, 0, |status| member_count(status) == 2);
-}
-
-#[test]
 fn a_member_that_is_rebuilt_from_the_image_of_its_cluster_steps_aside() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
@@ -577,11 +568,25 @@ fn a_member_gets_its_address_back_once_its_copy_is_stopped() {
     is_listed(&nodes, 2);
 }
 
-/// Below format level 10, it cannot fetch the file.
 #[test]
-fn a_voter_without_a_file_does_not_count_until_it_is_replaced() {
+fn a_voter_without_a_file_does_not_count_until_it_has_fetched_it() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = three_voters(directory.path(), &["--format-level-max", "9"]);
+    let (mut nodes, mut proxies) = (Nodes::none(PROGRAM, directory.path(), &[]), Vec::new());
+    for _ in 0..3 {
+        nodes.add(|listen| {
+            let proxy = Proxy::before(listen);
+            proxy.cut_repairs(true);
+            proxies.push(proxy.clone());
+            proxy.address
+        });
+    }
+    nodes.restart(0);
+    let mut client = nodes.leader();
+    client.open("app").unwrap();
+    client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    (1..3).for_each(|number| nodes.join_as(number));
+    nodes.wait_for_roles([3, 0, 0]);
+    nodes.assert_identical("app");
     let wait_for_losses = |nodes: &Nodes, count: u64| {
         wait_until("the number of failures", || {
             let status = nodes.cluster(&["status"]).stdout;
@@ -605,9 +610,7 @@ fn a_voter_without_a_file_does_not_count_until_it_is_replaced() {
     wait_for_losses(&nodes, 0);
     assert_eq!(status_of(&nodes.nodes[2].address, "/readyz?sync"), 503);
 
-    nodes.stop(2);
-    std::fs::remove_dir_all(&nodes.nodes[2].data).unwrap();
-    nodes.join_as(2);
+    proxies.iter().for_each(|proxy| proxy.cut_repairs(false));
     wait_for_losses(&nodes, 1);
     nodes.assert_identical("app");
 }

@@ -120,9 +120,13 @@ fn update_corrupt_base(nodes: &mut Nodes, client: &mut Client, follower: usize) 
 #[test]
 fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    // From level 10, the entry that is sent again has a patch.
-    let options = ["--metered-links", "--format-level-max", "9"];
-    let (mut nodes, mut client, follower) = cluster(directory.path(), &options);
+    let (mut nodes, mut client, follower) = cluster(directory.path(), &["--metered-links"]);
+    // A sole voter logs whole pages. Otherwise the entry that is sent again would have a patch.
+    for number in [follower, (follower + 1) % 3] {
+        let address = &nodes.nodes[number].address;
+        nodes.cluster(&["assign", address, "standby"]).succeeded();
+    }
+    nodes.wait_for_roles([1, 2, 0]);
     update_corrupt_base(&mut nodes, &mut client, follower);
     wait_until("a failed delta", || {
         let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");

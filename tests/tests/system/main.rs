@@ -60,7 +60,6 @@ mod proxies;
 mod read_levels;
 mod rebuilds;
 mod released_data;
-mod released_sqlx;
 mod restarts;
 mod restore;
 mod seccomp;

@@ -26,14 +26,10 @@ fn staged_bytes(data: &Path) -> u64 {
 }
 
 /// Changes 1 % of the pages while a member is down, and returns all bytes that the member then
-/// receives until it is up to date. `levels` are the highest format levels of leader and member.
-fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
+/// receives until it is up to date.
+fn catch_up(megabytes: usize) -> u64 {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let arguments = levels.map(|level| [&ARGUMENTS[..], &["--format-level-max", level]].concat());
-    // Alone, the leader would raise the cluster's level beyond that of an older member.
-    let oldest = &arguments[usize::from(levels[1] < levels[0])];
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), oldest);
-    nodes.set_arguments(&arguments[1]);
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &ARGUMENTS);
     let mut proxy = None;
     let member = nodes.add(|listen| proxy.insert(Proxy::before(listen)).address.clone());
     let proxy = proxy.unwrap();
@@ -63,13 +59,11 @@ fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
         changed as i64
     );
     // The leader's first stop ends any snapshot that retains its log, and the second compacts it.
-    nodes.set_arguments(&arguments[0]);
     for _ in 0..2 {
         nodes.stop(LEADER);
         nodes.restart(LEADER);
         nodes.leader();
     }
-    nodes.set_arguments(&arguments[1]);
 
     let (bytes_before, log_before) = (proxy.received_bytes(), nodes.words(member).len());
     nodes.restart(member);
@@ -91,16 +85,8 @@ fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
 #[test]
 fn a_member_receives_little_more_than_the_changed_pages() {
     let megabytes = process::size("SNAPSHOT_DELTA_MEGABYTES", 16);
-    let received = catch_up(megabytes, ["5", "5"]);
+    let received = catch_up(megabytes);
     println!("a member with {megabytes} MiB received {received} bytes");
     let limit = ((megabytes as u64) << 20) * 30 / 1024;
     assert!(received < limit, "{received} bytes");
-}
-
-#[test]
-fn whole_files_are_sent_if_either_node_is_older() {
-    for levels in [["5", "4"], ["4", "5"]] {
-        let received = catch_up(1, levels);
-        assert!(received > 1 << 20, "{levels:?}: {received} bytes");
-    }
 }

@@ -1,50 +1,61 @@
-//! An upgrade as `src/bin/upgrade.rs` does it with a released version. Here the older version is
-//! this one, told to understand no more than that.
+//! Upgrades from the last release. `src/bin/upgrade.rs` tries every order, and other releases.
 
-use ringlite_tests::nodes::{Nodes, wait_until};
-use ringlite_tests::upgrade::{End, Version, upgrade};
+use std::process::Command;
+use std::time::Duration;
+
+use ringlite_tests::machine::last_release;
+use ringlite_tests::upgrade::{End, Version, upgrade, upgrade_whole_cluster};
+use ringlite_tests::{certificates, process};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 
-fn version(arguments: &[&str]) -> Version {
+fn version(program: &str, arguments: &[&str]) -> Version {
     Version {
-        program: PROGRAM.to_owned(),
+        program: program.to_owned(),
         arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
     }
 }
 
 #[test]
-fn older_nodes_can_come_back_until_the_last_one_is_upgraded() {
+fn from_the_last_release_node_by_node() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let versions = [&version(&["--format-level-max", "0"]), &version(&[])];
+    let versions = [&version(&last_release(), &[]), &version(PROGRAM, &[])];
     let pauses = upgrade(directory.path(), versions, [1, 0, 2], End::Stopped);
     println!("the longest times without a commit are {pauses:?}");
 }
 
 #[test]
-fn all_shards_of_all_nodes_reach_the_same_level() {
+fn from_the_last_release_with_two_shards_and_kills() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let older = version(&["--shards", "2", "--format-level-max", "0"]);
-    let newer = version(&["--shards", "2"]);
+    let [older, newer] = [&last_release(), PROGRAM].map(|it| version(it, &["--shards", "2"]));
     upgrade(directory.path(), [&older, &newer], [2, 1, 0], End::Killed);
 }
 
 #[test]
-fn a_level_limit_that_comes_too_late_is_named_as_the_cause() {
+fn from_the_last_release_at_an_old_level_with_a_member_gone() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
-    nodes.leader().open("main").unwrap();
-    nodes.set_arguments(&["--format-level-max", "9"]);
-    let expect_advice = |nodes: &Nodes, number, advice: &str| {
-        let words = wait_until("advice", || {
-            let words = nodes.words(number);
-            words.contains(advice).then(|| words.clone()).ok_or(words)
-        });
-        assert!(!words.contains("ringlite recover"), "{words}");
-    };
-    let newcomer = nodes.join();
-    expect_advice(&nodes, newcomer, "raise its --format-level-max");
-    nodes.stop(0);
-    nodes.restart(0);
-    expect_advice(&nodes, 0, "raise --format-level-max");
+    certificates::make(PROGRAM, directory.path(), &["--host", "127.0.0.1"]);
+    let tls = certificates::options(directory.path(), "127.0.0.1");
+    let tls = Vec::from_iter(tls.iter().map(String::as_str).chain(["--tls-allow-plain"]));
+    let cases = [
+        ("9", &tls[..], End::Stopped),
+        ("0", &["--shards", "2"], End::Killed),
+    ];
+    for (level, options, end) in cases {
+        let held = [options, &["--format-level-max", level]].concat();
+        let versions = [&version(&last_release(), &held), &version(PROGRAM, options)];
+        let nodes = tempfile::tempdir_in(directory.path()).unwrap();
+        upgrade_whole_cluster(nodes.path(), versions, end);
+    }
+}
+
+#[test]
+fn too_low_a_level_limit_is_rejected_before_the_directory_is_made() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut serve, data) = (Command::new(PROGRAM), directory.path().join("data"));
+    serve.arg("serve").arg(&data);
+    serve.args(["--listen", "127.0.0.1:0", "--format-level-max", "9"]);
+    let finished = process::run(&mut serve, b"", Duration::from_secs(60));
+    assert!(finished.refusal().contains("omit --format-level-max"));
+    assert!(!data.exists());
 }

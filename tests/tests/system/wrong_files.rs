@@ -1,5 +1,6 @@
 //! Database files that an operator has deleted, or has replaced by an older copy or another one.
 
+mod first_digests;
 mod lost_log;
 mod snapshots;
 mod table;
@@ -18,7 +19,11 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const SUFFIXES: [&str; 2] = ["", ".sum"];
 
 fn cluster(directory: &Path, roles: [usize; 3], arguments: &[&str]) -> Nodes {
-    let mut nodes = Nodes::start(PROGRAM, directory, arguments);
+    cluster_of(Nodes::start(PROGRAM, directory, arguments), roles)
+}
+
+/// Grows one node to a cluster with the databases `app` and `other`.
+fn cluster_of(mut nodes: Nodes, roles: [usize; 3]) -> Nodes {
     for _ in 1..roles.iter().sum() {
         nodes.join();
     }
@@ -468,98 +473,6 @@ fn a_digest_reveals_that_another_survivor_has_to_be_recovered() {
     }
     nodes.restart(1);
     assert_rows(&nodes, 100);
-}
-
-#[test]
-fn a_copy_that_differs_before_the_upgrade_is_repaired_after_it() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--format-level-max", "9"]);
-    let older = stop_with_older_copy(&mut nodes, 2);
-    write(&nodes, 2, &older);
-    nodes.set_arguments(&[]);
-    for number in [0, 1] {
-        nodes.stop(number);
-    }
-    for number in [2, 0, 1] {
-        nodes.restart(number);
-    }
-    wait_for_log(&nodes, 2, "repaired database app", 1);
-    lead(&nodes, 2);
-    add_rows(&nodes, "app");
-    assert_rows(&nodes, 300);
-
-    wait_for_log(&nodes, 2, "has set aside a database file", 1);
-    let outvoted = nodes.nodes[2].data.join("shard-0/set-aside");
-    let copy = outvoted.read_dir().unwrap().next().unwrap().unwrap();
-    let mut restore = Command::new(PROGRAM);
-    restore.args(["restore", "--replace", &nodes.nodes[2].address, "app"]);
-    assert!(restore.arg(copy.path()).status().unwrap().success());
-    assert_rows(&nodes, 100);
-}
-
-/// A digest with that checksum would make the only intact copy a wrong one.
-#[test]
-fn a_corrupt_checksum_of_a_majority_does_not_enter_the_first_digest() {
-    for (roles, intact) in [([1, 1, 0], 1), ([3, 0, 0], 2)] {
-        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mut nodes = cluster(directory.path(), roles, &["--format-level-max", "9"]);
-        let older = stop_with_older_copy(&mut nodes, intact);
-        (0..intact).for_each(|number| _ = nodes.stop(number));
-        let mut files = read(&nodes, 0, "app");
-        files[1][40] ^= 1;
-        (0..intact).for_each(|number| write(&nodes, number, &files));
-        nodes.set_arguments(&[]);
-        (0..=intact).for_each(|number| nodes.restart(number));
-        for number in 0..intact {
-            wait_for_log(&nodes, number, "pages replaced: 1", 1);
-        }
-        assert_rows(&nodes, 200);
-
-        // Only a digest reveals an older file.
-        nodes.stop(intact);
-        write(&nodes, intact, &older);
-        nodes.restart(intact);
-        wait_for_log(&nodes, intact, "wrong pages replaced", 1);
-        nodes.assert_identical("app");
-    }
-}
-
-#[test]
-fn copies_that_differ_without_a_majority_are_kept_until_one_is_restored() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = cluster(directory.path(), [3, 0, 0], &["--format-level-max", "9"]);
-    let oldest = stop_with_older_copy(&mut nodes, 0);
-    nodes.restart(0);
-    let older = stop_with_older_copy(&mut nodes, 1);
-    nodes.stop(0);
-    nodes.stop(2);
-    write(&nodes, 0, &oldest);
-    write(&nodes, 1, &older);
-    nodes.set_arguments(&[]);
-    (0..3).for_each(|number| nodes.restart(number));
-    wait_until("a rejected write", || {
-        match session(&nodes, "app").execute("DELETE FROM t WHERE 0", &[]) {
-            Err(error) if error.to_string().contains("copies of it differ") => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
-    add_rows(&nodes, "other");
-    let successor = (nodes.at(nodes.leader().address()) + 1) % 3;
-    lead(&nodes, successor);
-    assert!(
-        session(&nodes, "app")
-            .execute("DELETE FROM t", &[])
-            .is_err()
-    );
-
-    let (address, copy) = (&nodes.nodes[2].address, directory.path().join("copy"));
-    for command in [["backup", "--local"], ["restore", "--replace"]] {
-        let mut run = Command::new(PROGRAM);
-        run.args(command).args([address, "app"]).arg(&copy);
-        assert!(run.status().unwrap().success());
-    }
-    add_rows(&nodes, "app");
-    assert_rows(&nodes, 400);
 }
 
 #[test]

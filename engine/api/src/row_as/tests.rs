@@ -12,6 +12,7 @@ fn row(columns: &[(&str, Value)]) -> Rows {
     let column = |name: &str| Column {
         name: name.to_owned(),
         kind: ColumnKind::Plain,
+        declared_type: None,
     };
     Rows::new(ringlite_replica::rows::RowBatch {
         columns: names.into_iter().map(column).collect(),

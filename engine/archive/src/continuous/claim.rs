@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
-use ringlite_raft::{FormatLevel, LogIndex, MemberRole, Role};
+use ringlite_raft::{LogIndex, MemberRole, Role};
 use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
 use ringlite_runtime::whole_file::WholeFile;
@@ -125,11 +125,8 @@ impl<'a> Claimant<'a> {
         if !has_data(&status) || (!leads && waits) {
             return Ok(false);
         }
-        let claimed = self.shard.manifest();
-        let lacks_branch = claimed.as_ref().is_some_and(|it| it.branch.is_none());
-        if claimed.is_some_and(|it| !it.is_upgraded()) && self.may_upgrade()?
-            || lacks_branch && stored_branch::load_final(self.data).is_some()
-        {
+        let lacks_branch = self.shard.manifest().is_some_and(|it| it.branch.is_none());
+        if lacks_branch && stored_branch::load_final(self.data).is_some() {
             self.shard.release();
         }
         if self.shard.manifest().is_none() {
@@ -154,14 +151,6 @@ impl<'a> Claimant<'a> {
         }
         self.set_aside.clear();
         Ok(())
-    }
-
-    fn may_upgrade(&self) -> Result<bool> {
-        let levels = block_on(query(
-            &self.shard.handle.commands,
-            ShardCommand::FormatLevels,
-        ));
-        Ok(levels.map_err(|_| Error::Unavailable)?.reached >= FormatLevel::UNATTENDED)
     }
 
     /// Whether it is time to check the follower that writes. An idle shard needs no request.
@@ -255,7 +244,7 @@ impl<'a> Claimant<'a> {
     ) -> Result<()> {
         let (context, mut changed) = (self.shard.context, stored.clone());
         let notes = apply_retention(&mut changed, &context.settings, status.id.0, |_| true);
-        if stored.is_upgraded() && changed != *stored {
+        if changed != *stored {
             let key = layout::manifest(self.shard.number);
             context.store.swap(&key, version, &changed.encode())?;
             notes.iter().for_each(|note| warn!("{note}"));
@@ -268,15 +257,6 @@ impl<'a> Claimant<'a> {
         let shard = self.shard;
         if shard.stopwatch().newest != manifest.newest || manifest.oldest().is_none() {
             shard.set_stopwatch(Stopwatch::inherited(manifest, &self.witness));
-        }
-        let own = shard
-            .last_written()
-            .filter(|it| it.newest == manifest.newest);
-        if let Some(own) = own.filter(|_| !manifest.is_upgraded()) {
-            manifest.clock = own.clock.clone();
-        }
-        if self.may_upgrade()? {
-            manifest.upgrade();
         }
         manifest.branch = manifest
             .branch

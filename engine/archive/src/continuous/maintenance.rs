@@ -211,7 +211,7 @@ fn record(
 fn expire(shard: &ShardBackup<'_>, manifest: &Manifest) -> Result<()> {
     let (mut retained, now) = (manifest.clone(), shard.now(manifest));
     expire_moments(&mut retained, now);
-    let is_aging = manifest.is_upgraded() && manifest.coarse.len() > 1;
+    let is_aging = manifest.coarse.len() > 1;
     if retained == *manifest && !(is_aging && now.since(manifest.clock.seen) >= SEEN_INTERVAL) {
         return Ok(());
     }

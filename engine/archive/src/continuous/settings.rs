@@ -46,8 +46,8 @@ pub(super) fn check(settings: &BackupSettings) -> Result<(), &'static str> {
     }
 }
 
-/// Records a node's options in a manifest, and derives what its format does not store. Returns
-/// what should be logged once the manifest is written.
+/// Records a node's options in a manifest, and derives what the first format has not stored.
+/// Returns what should be logged once the manifest is written.
 pub(super) fn apply_retention(
     manifest: &mut Manifest,
     settings: &BackupSettings,

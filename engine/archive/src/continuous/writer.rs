@@ -24,7 +24,7 @@ use super::tracked::Tracked;
 use crate::clock::Stamp;
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Timeline};
-use crate::moment::{CLOCK_TOLERANCE, Moment};
+use crate::moment::Moment;
 use crate::pages::Spool;
 
 /// More than this of the database files is read without pins, which would let the WAL grow.
@@ -34,8 +34,6 @@ const UNPINNED_PASSES_MAX: usize = 8;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The last round of a stop is retried this often, until the stop cancels it.
 const LAST_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// In the first format, moments wait for a clock that is behind by less than this.
-const CLOCK_WAIT_MAX: Duration = Duration::from_hours(24);
 
 /// A committed state of the shard.
 #[derive(Clone, Copy)]
@@ -184,17 +182,7 @@ impl<'a> Writer<'a> {
             Err(Error::Store(_) | Error::Unreadable(_)) => self.has_store_failed = true,
             Err(_) => {}
         }
-        let complete_at = backed_up?;
-        let first_format = self.shard.manifest().filter(|it| !it.is_upgraded());
-        let newest = first_format.map_or(Moment(0), |it| it.newest);
-        match newest.since(Moment::now()) > CLOCK_TOLERANCE {
-            true => Err(Error::Conflict(format!(
-                "this node's clock is behind the backup's newest moment, {newest}, so states are \
-                 stored with wrong times: correct the clock, or if it is right, let the cluster \
-                 reach format level 9"
-            ))),
-            false => Ok(Some(complete_at)),
-        }
+        backed_up.map(Some)
     }
 
     fn forget(&mut self) {
@@ -280,22 +268,14 @@ impl<'a> Writer<'a> {
 
     fn stamp(&self, manifest: &Manifest, state: State) -> Stamp {
         let (time, expected) = (state.time, self.shard.stopwatch().at(state.taken_at));
-        let stamp_after = |floor: Moment| {
-            let stamp = manifest.clock.stamp(time, expected, floor);
-            let is_first = manifest.oldest().is_none() && time > floor;
-            if !is_first && (manifest.is_upgraded() || stamp.moment == time) {
-                return stamp;
-            }
-            // The first format cannot record that the clock is behind.
-            let moment = match expected.earliest.since(time) > CLOCK_WAIT_MAX && !is_first {
-                true => expected.earliest.max(floor.next()),
-                false => time.max(floor.next()),
-            };
-            Stamp {
-                moment,
-                time: moment,
+        let stamp_after = |floor: Moment| match manifest.oldest().is_none() && time > floor {
+            // The first state has no earlier one that its time could contradict.
+            true => Stamp {
+                moment: time,
+                time,
                 period: None,
-            }
+            },
+            false => manifest.clock.stamp(time, expected, floor),
         };
         let stamp = stamp_after(manifest.newest);
         // An upload that has failed under a wrong clock must not move the moments.

@@ -15,7 +15,6 @@ use crate::shell::{Session, StatementError, unless_rolled_back};
 const VALUES: usize = 4096;
 const BYTES: usize = 512 << 10;
 
-const ROW_SEPARATOR: &str = ", ";
 const SAVEPOINT: &str = "ringlite_import";
 const ROWS_SAVEPOINT: &str = "ringlite_rows";
 
@@ -141,8 +140,8 @@ struct Writer<'a> {
     bytes: usize,
     /// How many rows SQLite has counted as inserted.
     inserted: u64,
-    /// The last statement, with the text of its values.
-    prepared: Option<(String, PreparedStatement)>,
+    /// The last statement, with its number of rows.
+    prepared: Option<(usize, PreparedStatement)>,
 }
 
 impl Writer<'_> {
@@ -195,7 +194,7 @@ impl Writer<'_> {
 
     /// If the table refuses the rows that wait, they go one by one, to find which it is.
     fn send(&mut self) -> Result<()> {
-        let (mut values, lines) = (
+        let (values, lines) = (
             std::mem::take(&mut self.values),
             std::mem::take(&mut self.lines),
         );
@@ -203,17 +202,15 @@ impl Writer<'_> {
         if values.is_empty() {
             return Ok(());
         }
-        let places = places(&mut values, self.width);
         // With ON CONFLICT FAIL, a statement that fails keeps the rows before the rejected one.
         self.session
             .execute(&format!("SAVEPOINT {ROWS_SAVEPOINT}"))?;
-        match self.execute(&places, &values) {
+        match self.execute(&values) {
             Err(error) if error.is_of_statement() => {
                 self.session
                     .execute(&format!("ROLLBACK TO {ROWS_SAVEPOINT}"))?;
-                let rows = places.split(ROW_SEPARATOR).zip(values.chunks(self.width));
-                for (line, (places, row)) in lines.into_iter().zip(rows) {
-                    self.execute(places, row)
+                for (line, row) in lines.into_iter().zip(values.chunks(self.width)) {
+                    self.execute(row)
                         .map_err(|source| ImportError::Row { line, source })?;
                 }
             }
@@ -222,24 +219,21 @@ impl Writer<'_> {
         Ok(self.session.execute(&format!("RELEASE {ROWS_SAVEPOINT}"))?)
     }
 
-    fn execute(
-        &mut self,
-        places: &str,
-        values: &[Value],
-    ) -> std::result::Result<(), StatementError> {
-        let (places, statement) = match self.prepared.take_if(|(known, _)| known == places) {
-            Some(prepared) => prepared,
+    fn execute(&mut self, values: &[Value]) -> std::result::Result<(), StatementError> {
+        let row_count = values.len() / self.width;
+        let statement = match self.prepared.take_if(|(known, _)| *known == row_count) {
+            Some((_, statement)) => statement,
             None => {
                 self.forget_statement()?;
-                let sql = format!("{}{places}", self.insert);
-                let statement = self.session.ask_once(|client| client.prepare(&sql))?;
-                (places.to_owned(), statement)
+                let row = format!("({})", vec!["?"; self.width].join(","));
+                let sql = format!("{}{}", self.insert, vec![row; row_count].join(", "));
+                self.session.ask_once(|client| client.prepare(&sql))?
             }
         };
         let done = self
             .session
             .ask_until_stopped(|client| client.execute_prepared(&statement, values));
-        self.prepared = Some((places, statement));
+        self.prepared = Some((row_count, statement));
         self.inserted += done?.changes;
         Ok(())
     }
@@ -250,26 +244,4 @@ impl Writer<'_> {
         }
         Ok(())
     }
-}
-
-/// The parameters of rows with `width` values. A NUL goes as an escape, which older nodes accept.
-fn places(values: &mut [Value], width: usize) -> String {
-    let mut places = String::with_capacity(4 * values.len());
-    for row in values.chunks_mut(width) {
-        if !places.is_empty() {
-            places.push_str(ROW_SEPARATOR);
-        }
-        for (column, value) in row.iter_mut().enumerate() {
-            places.push(if column == 0 { '(' } else { ',' });
-            match value {
-                Value::Text(text) if text.contains('\0') => {
-                    *text = text.replace('\\', "\\\\").replace('\0', "\\0000");
-                    places.push_str("unistr(?)");
-                }
-                _ => places.push('?'),
-            }
-        }
-        places.push(')');
-    }
-    places
 }

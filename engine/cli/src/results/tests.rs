@@ -6,6 +6,7 @@ fn columns(names: &[&str]) -> Vec<Column> {
     let column = |name: &&str| Column {
         name: (*name).to_owned(),
         kind: ColumnKind::Plain,
+        declared_type: None,
     };
     names.iter().map(column).collect()
 }

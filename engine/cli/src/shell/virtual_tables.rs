@@ -23,17 +23,16 @@ const LEAVES: usize = 16;
 const SAVEPOINT: &str = "ringlite_rebuild";
 
 pub(super) fn create(session: &mut Session, table: &VirtualTable) -> Result<(), ShellError> {
-    let failed = |why: &dyn std::fmt::Display| {
-        let name = &table.name;
-        ShellError::NotLoadable(format!("cannot create the virtual table {name}: {why}"))
-    };
     let mut create = || {
-        Ok(adopt_external(session, table)? || rebuild(session, table)? || adopt(session, table)?)
+        if !adopt_external(session, table)? && !rebuild(session, table)? {
+            session.execute(&table.adoption())?;
+        }
+        Ok(())
     };
-    match create().map_err(|error: StatementError| failed(&error))? {
-        true => Ok(()),
-        false => Err(failed(&"the leader's version is too old for it")),
-    }
+    create().map_err(|error: StatementError| {
+        let name = &table.name;
+        ShellError::NotLoadable(format!("cannot create the virtual table {name}: {error}"))
+    })
 }
 
 /// Returns false, and changes nothing, unless it is an index of external content that this session
@@ -42,8 +41,8 @@ fn adopt_external(session: &mut Session, table: &VirtualTable) -> Result<bool, S
     let is_external = Module::of(&table.sql).map(Module::content) == Some(Content::External);
     // Only the table of sizes can show that the dump has renumbered the content.
     let is_checkable = table.keeps_rowids || sizes(&table.name, &table.sql).is_some();
-    let is_adopted =
-        is_external && is_checkable && succeeds(session, |session| adopt(session, table))?;
+    let adopt = |session: &mut Session| session.execute(&table.adoption()).map(|()| true);
+    let is_adopted = is_external && is_checkable && succeeds(session, adopt)?;
     if let Some(sql) = table.rebuilding().filter(|_| is_adopted) {
         succeeds(session, |session| session.execute(&sql).map(|()| true))?;
     }
@@ -89,14 +88,6 @@ fn succeeds(
     }
     session.execute(&format!("RELEASE {SAVEPOINT}"))?;
     Ok(is_done)
-}
-
-/// Returns false if the node has ignored the PRAGMA, as older ones do.
-fn adopt(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
-    let count = "SELECT count(*) FROM main.sqlite_schema";
-    let before = session.rows(count)?;
-    session.execute(&table.adoption())?;
-    Ok(session.rows(count)? != before)
 }
 
 /// A query for the tables that are named like shadow tables of this one.

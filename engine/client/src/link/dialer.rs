@@ -1,6 +1,6 @@
 //! Turns a connection into a [link](ringlite_protocol::link) to the leader of a database.
 
-use ringlite_protocol::{FailureCode, PoolRequest, Request, Response};
+use ringlite_protocol::{Request, Response, SessionRequest};
 use ringlite_runtime::deadline;
 use ringlite_runtime::tls::BlockingStream;
 use ringlite_runtime::transport::Transport;
@@ -60,8 +60,8 @@ impl LinkDialer<'_> {
             other => return Err(leader::unexpected(connection.address(), "SERVERS", &other)),
         };
         let database = self.database.to_owned();
-        let open = Request::Pool(PoolRequest::OpenClientLink { database });
-        let (term, committed) = match exchange(&mut connection, &open).map_err(explained)? {
+        let open = Request::Session(SessionRequest::OpenClientLink { database });
+        let (term, committed) = match exchange(&mut connection, &open)? {
             Response::Result {
                 last_insert_rowid,
                 changes,
@@ -92,16 +92,4 @@ impl LinkDialer<'_> {
 fn exchange(connection: &mut Connection, request: &Request) -> Result<Response, ClientError> {
     connection.send(|out| request.encode(out))?;
     success(connection.receive()?)
-}
-
-fn explained(error: ClientError) -> ClientError {
-    match error {
-        ClientError::Failure { code, .. } if code == FailureCode::Parse as u64 => {
-            let message = "the leader does not support asynchronous clients: upgrade it, and run \
-                           it without --format-level-max";
-            let (code, message) = (FailureCode::Error as u64, message.to_owned());
-            ClientError::Failure { code, message }
-        }
-        other => other,
-    }
 }

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use ringlite_protocol::BODY_BYTES_MAX;
 use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus, decode_reply};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience};
+use ringlite_protocol::{BODY_BYTES_MAX, OPEN_DECLARED_TYPES};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
 use ringlite_runtime::lock;
@@ -22,6 +22,7 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 pub struct LinkSession {
     connection: Arc<dyn LinkEnd>,
     number: u64,
+    declares_types: bool,
     /// Locked while a request is queued, so that requests leave in the order of their serials.
     sending: Mutex<Sending>,
     reported: Arc<Reported>,
@@ -78,6 +79,7 @@ pub enum LinkFailure {
 pub struct Forwarded {
     call: Call,
     connection: Arc<dyn LinkEnd>,
+    declares_types: bool,
     /// Its number in the session.
     pub serial: u64,
 }
@@ -93,9 +95,11 @@ pub struct LinkReply {
 impl LinkSession {
     /// A session that opens with its first request.
     pub fn new(connection: Arc<dyn LinkEnd>, open: Open) -> Self {
+        let declares_types = open.flags & OPEN_DECLARED_TYPES != 0;
         let (open, serial, state) = (Some(open), 0, Mutex::default());
         Self {
             number: connection.new_session_number(),
+            declares_types,
             connection: Arc::clone(&connection),
             sending: Mutex::new(Sending { open, serial }),
             reported: Arc::new(Reported { connection, state }),
@@ -164,6 +168,7 @@ impl LinkSession {
         Ok(Forwarded {
             call,
             connection: Arc::clone(&self.connection),
+            declares_types: self.declares_types,
             serial,
         })
     }
@@ -241,10 +246,12 @@ impl Forwarded {
             bytes += chunk.len();
             chunks.push(chunk);
         }
+        let declares_types = self.declares_types;
         let decode = move || {
             let response = { chunks }.concat();
             let status = RunStatus::decode(&response)?;
-            Some((status, decode_reply(&response[status.bytes()..])?))
+            let reply = decode_reply(&response[status.bytes()..], declares_types)?;
+            Some((status, reply))
         };
         let decoded = match bytes <= INLINE_BYTES_MAX {
             true => decode(),

@@ -1,8 +1,7 @@
 //! Batons, the tokens with which clients continue their streams.
 //!
 //! A baton carries the counts of a stream that has no other state, so that any leader can continue
-//! that stream. All releases accept only `HEX-NUMBER-STATE`, with 128 and 64 bits, and the next
-//! leader may run an older one. The counts therefore share those two fields:
+//! that stream. It has the form `HEX-NUMBER-STATE`, with 128 and 64 bits:
 //!
 //! | field | bits, from the highest |
 //! |---|---|
@@ -20,7 +19,7 @@ use super::errors::Problem;
 pub(super) const SERIALS: u64 = 1 << 12;
 const CHANGES: u64 = 1 << 21;
 const TOTALS: u64 = 1 << 30;
-/// Never set by version 0.3.0, whose `NUMBER` only counts the requests.
+/// Set unless all counts are 0.
 const HAS_COUNTS: u64 = SERIALS * CHANGES * TOTALS;
 
 /// The client's token for the next request of a stream.
@@ -112,16 +111,10 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_baton_of_version_0_3_0_has_no_counts() {
-        let baton: Baton = "758e7476838e4cc875ec2792dcdf4241-70000-c".parse().unwrap();
-        assert_eq!(baton.state, State::Replaceable(SessionCounts::default()));
-    }
-
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
         #[test]
-        fn a_baton_keeps_the_counts_that_fit_in_the_syntax_of_version_0_3_0(
+        fn a_baton_keeps_the_counts_that_fit_in_its_syntax(
             id: u64,
             serial in 0..SERIALS,
             last_insert_rowid: i64,

@@ -93,17 +93,10 @@ impl Problem {
 
     pub(super) fn key_has_no_effect() -> Self {
         Self::of_request(
-            "Idempotency-Key needs format level 9, and a pipeline without a baton that has one \
-             statement or one transactional batch, and then `close`. The batch may contain only \
-             queries, writes of rows, CREATE, ALTER and DROP: send that, or omit the header",
+            "Idempotency-Key needs a pipeline without a baton that has one statement or one \
+             transactional batch, and then `close`. The batch may contain only queries, writes of \
+             rows, CREATE, ALTER and DROP: send that, or omit the header",
         )
-    }
-
-    pub(super) fn pragma_needs_level() -> Self {
-        let message = "below format level 9, PRAGMA foreign_keys does not apply to statements in \
-                       other streams, which could then delete child rows: send it in one request \
-                       with them, or run all members with this version, without --format-level-max";
-        Self::new("SQLITE_ERROR", message)
     }
 
     pub(super) fn too_many_streams() -> Self {

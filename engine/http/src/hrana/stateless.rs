@@ -22,7 +22,6 @@ pub(super) struct Stateless {
     steps: Vec<Prepared>,
     /// The place of the COMMIT among them.
     commit: Option<usize>,
-    stores_sql: bool,
 }
 
 impl Stateless {
@@ -64,16 +63,7 @@ impl Stateless {
             }
             _ => return None,
         };
-        Some(Self {
-            steps,
-            commit,
-            stores_sql: requests.len() > 1,
-        })
-    }
-
-    /// Whether a leader below format level 9 may run it in a stream, and ignore its write id.
-    pub(super) fn needs_new_leader(&self) -> bool {
-        self.stores_sql || self.steps[0].scope != Scope::Rows
+        Some(Self { steps, commit })
     }
 
     /// Its batch, and the memory of that batch's results.

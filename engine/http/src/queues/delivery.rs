@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
-use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, ErrorKind, request::BatchUse};
+use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, request::BatchUse};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{self, HEAP_IN_USE, HEAP_PARTLY_IN_USE, NO_ROOM_FOR_SESSION};
 use rusqlite::ffi;
@@ -16,7 +16,7 @@ use rusqlite::ffi;
 use super::super::parameters::Parameters;
 use super::super::relay::Forwardable;
 use super::super::relay::ProbeFirst;
-use super::super::requests::{RequestContext, SERVED_BY};
+use super::super::requests::RequestContext;
 use super::super::responses::{Body, Response, plain};
 use super::super::{Http, merging, queries};
 use super::Queued;
@@ -233,22 +233,17 @@ async fn interpret(response: Response, is_transaction: bool) -> Outcome {
     };
     let number = |name| head.headers.get(name)?.to_str().ok()?.parse::<i32>().ok();
     let (code, statement) = (
-        number(queries::ERROR_CODE),
+        number(queries::ERROR_CODE).unwrap_or(ffi::SQLITE_ERROR),
         number(queries::CANCELLED_STATEMENT),
     );
     let error = Error::Sqlite {
-        code: code.unwrap_or(ffi::SQLITE_INTERRUPT),
+        code,
         message: message.clone(),
     };
     if error.is_cancellation() {
         let statement = statement.and_then(|position| position.try_into().ok());
         return Outcome::Cancelled { statement, message };
     }
-    let code = match code {
-        Some(code) => code,
-        None if head.headers.contains_key(SERVED_BY) => ffi::SQLITE_ERROR,
-        None => return older_failure(message),
-    };
     let status = match code {
         CODE_OUTCOME_UNKNOWN => return Outcome::Lost(Loss::Unknown),
         code if code == Error::ResultLost.code() => return Outcome::Done,
@@ -260,17 +255,6 @@ async fn interpret(response: Response, is_transaction: bool) -> Outcome {
         _ => StatusCode::CONFLICT,
     };
     Outcome::Lost(Loss::Failed(status, message.into()))
-}
-
-/// Older leaders report the failure of a whole request with the status 200, and only as text.
-fn older_failure(message: String) -> Outcome {
-    use ErrorKind::{Busy, NotLeader, OutcomeUnknown, Removed, Stopped, WriteLockTimeout};
-    match Error::from_released_text(None, message.clone()).kind() {
-        ErrorKind::ResultLost => Outcome::Done,
-        OutcomeUnknown => Outcome::Lost(Loss::Unknown),
-        Busy | WriteLockTimeout | Stopped | NotLeader | Removed => Outcome::NotExecuted,
-        _ => Outcome::Invalid(message),
-    }
 }
 
 /// The start of the text after the first `marker` in a body of any size. `None` if the body is
@@ -304,26 +288,27 @@ mod tests {
 
     use super::*;
 
-    fn outcome_of(json: &'static str, chunk_bytes: usize) -> Outcome {
+    fn outcome_of(code: i32, json: &'static str, chunk_bytes: usize) -> Outcome {
         let chunks = json.as_bytes().chunks(chunk_bytes);
         let frames = chunks.map(|chunk| Ok(Frame::data(Bytes::from_static(chunk))));
         let body = StreamBody::new(stream::iter(frames)).boxed_unsync();
-        block_on(interpret(Response::new(body), false))
+        let mut response = Response::new(body);
+        (response.headers_mut()).insert(queries::ERROR_CODE, code.into());
+        block_on(interpret(response, false))
     }
 
     #[test]
-    fn responses_of_older_leaders_are_understood_in_any_chunks() {
+    fn responses_are_understood_in_any_chunks() {
         for chunk_bytes in 1..70 {
-            let outcome = |json| outcome_of(json, chunk_bytes);
-            let quoted = outcome(r#"{"results":[{"values":[["{\"error\":\"x"]]}]}"#);
+            let outcome = |code, json| outcome_of(code, json, chunk_bytes);
+            let quoted = outcome(0, r#"{"results":[{"values":[["{\"error\":\"x"]]}]}"#);
             assert!(matches!(quoted, Outcome::Done));
-            let invalid = outcome(r#"{"results":[{},{"error":"no such table: t"}]}"#);
+            let invalid = outcome(1, r#"{"results":[{},{"error":"no such table: t"}]}"#);
             assert!(matches!(invalid, Outcome::Invalid(text) if text == "no such table: t"));
-            let stopped = outcome(r#"{"results":[{"error":"the node has stopped"}]}"#);
-            assert!(matches!(stopped, Outcome::NotExecuted));
-            let unknown = outcome(r#"{"results":[{"error":"the outcome is unknown: a"}]}"#);
+            let unknown = outcome(CODE_OUTCOME_UNKNOWN, r#"{"results":[{"error":"a"}]}"#);
             assert!(matches!(unknown, Outcome::Lost(Loss::Unknown)));
-            let cancelled = outcome(r#"{"results":[{"error":"an operator has stopped the a"}]}"#);
+            let json = r#"{"results":[{"error":"an operator has stopped the a"}]}"#;
+            let cancelled = outcome(ffi::SQLITE_INTERRUPT, json);
             assert!(matches!(
                 cancelled,
                 Outcome::Cancelled {

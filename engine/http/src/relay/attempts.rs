@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use hyper::header::{HeaderMap, HeaderValue};
 
-/// The header with an [`Attempt`]. Version 0.3.0 ignores it.
+/// The header with an [`Attempt`].
 const HEADER: &str = "x-ringlite-attempt";
 
 /// One attempt to have the leader serve a request.

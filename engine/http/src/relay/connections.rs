@@ -1,5 +1,4 @@
-//! Relays a request on an HTTP connection of its own: a bulk transfer, or any request to a leader
-//! that runs a release without links.
+//! Relays a bulk transfer on an HTTP connection of its own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -16,7 +15,6 @@ use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, header};
 use ringlite_protocol::Principal;
-use ringlite_replica::Error;
 use ringlite_runtime::executor;
 use ringlite_runtime::transport::Transport;
 use ringlite_session::{Attempted, Failure};
@@ -25,8 +23,8 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 
 use super::{
-    BUFFERED_BYTES_MAX, Forwardable, ProbeFirst, Progress, Relayed, STALL_TIME_MAX, StoredBody,
-    WRITE_TAG, check_executed, head_for,
+    BUFFERED_BYTES_MAX, Forwardable, Progress, Relayed, STALL_TIME_MAX, StoredBody, WRITE_TAG,
+    check_executed, head_for,
 };
 use crate::Http;
 use crate::bodies::SlicedBody;
@@ -49,8 +47,6 @@ const STREAM_BYTES: usize = 3 * BUFFER_BYTES_MAX;
 struct Connection {
     requests: SendRequest<Body>,
     socket: OwnedFd,
-    /// Whether its last response has confirmed that the node understands write ids.
-    knows_tags: bool,
 }
 
 impl Connection {
@@ -70,7 +66,6 @@ impl Connection {
             *probe.method_mut() = Method::OPTIONS;
             self.requests.ready().await.ok()?;
             let response = self.requests.send_request(probe).await.ok()?;
-            self.knows_tags = response.headers().contains_key(WRITE_TAG);
             let is_ok = response.status().is_success();
             response.into_body().collect().await.ok().filter(|_| is_ok)
         };
@@ -168,32 +163,24 @@ pub(super) async fn exchange(
     let request = relayed.request;
     let connection = ready_connection(http, address, request).await;
     let mut connection = connection.ok_or(Failure::NotExecuted)?;
-    if !connection.knows_tags && relayed.is_retry {
-        return Err(Failure::Final(Error::OutcomeUnknown));
-    } else if !connection.knows_tags && relayed.has_key {
-        let what = "the leader runs an older version, which ignores Idempotency-Key: upgrade it";
-        return Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what).into());
-    }
-    let head = relayed.head(address, connection.knows_tags)?;
-    let forwarded = Request::from_parts(head, progress.track(request));
-    (progress.has_tag).set(relayed.tag.is_some() && connection.knows_tags);
+    let forwarded = Request::from_parts(relayed.head(address)?, progress.track(request));
     progress.is_started.set(true);
     let response = connection.requests.try_send_request(forwarded).await;
     let response = response.map_err(|mut error| match error.take_message() {
         Some(_) => Failure::NotExecuted,
-        None => progress.failure(request),
+        None => progress.failure(relayed),
     })?;
     let (mut head, body) = response.into_parts();
     // These describe the connection with the leader, not the one with the client.
     head.headers.remove(header::CONNECTION);
     head.headers.remove(header::TRANSFER_ENCODING);
-    connection.knows_tags = head.headers.remove(WRITE_TAG).is_some();
+    head.headers.remove(WRITE_TAG);
     let bytes = body.size_hint().exact();
     if bytes.is_none_or(|bytes| bytes > BUFFERED_BYTES_MAX) {
         return Ok(Response::from_parts(head, streamed(connection, body)));
     }
     let body = body.collect().await;
-    let body = body.map_err(|_| progress.failure(request))?.to_bytes();
+    let body = body.map_err(|_| progress.failure(relayed))?.to_bytes();
     if progress.is_sent() {
         release_to_pool(http, address, connection);
     }
@@ -204,7 +191,7 @@ pub(super) async fn exchange(
 /// An idle connection, or a new one.
 async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> Option<Connection> {
     let (mut connection, needs_probe) = match http.pool.take_idle(address) {
-        Some(idle) => (idle, request.parts.extensions.get::<ProbeFirst>().is_some()),
+        Some(idle) => (idle, false),
         // A stopping node resets the connections that it has not accepted yet.
         None => (connect(http, address).await.ok()?, !request.only_reads()),
     };
@@ -248,9 +235,5 @@ async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::
         }
     };
     executor::spawn(driver).detach();
-    Ok(Connection {
-        requests,
-        socket,
-        knows_tags: false,
-    })
+    Ok(Connection { requests, socket })
 }

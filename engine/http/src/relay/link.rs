@@ -34,16 +34,15 @@ pub(super) async fn exchange(
     let failure = |broken| match (broken, connection.rejection()) {
         (_, Some(error)) => Failure::OpenFailed(error.clone()),
         (Broken::Unsent, None) => Failure::NotExecuted,
-        (Broken::Lost, None) => progress.failure(request),
+        (Broken::Lost, None) => progress.failure(relayed),
     };
-    let mut head = relayed.head(address, true)?;
+    let mut head = relayed.head(address)?;
     if request.parts.extensions.get::<ProbeFirst>().is_some() {
         let method = std::mem::replace(&mut head.method, Method::OPTIONS);
         let probe = call(connection, &head, Bytes::new()).map_err(failure)?;
         probe.next_chunk().await.map_err(failure)?;
         head.method = method;
     }
-    progress.has_tag.set(relayed.tag.is_some());
     progress.is_started.set(true);
     let call = call(connection, &head, request.body.clone()).map_err(failure)?;
     let (response, bytes) = receive(call).await.map_err(failure)?;

@@ -8,8 +8,8 @@ mod forwarding;
 mod inbox;
 mod members;
 mod pipelining;
-mod pools;
 mod proxy;
+mod session_requests;
 mod shard_routing;
 mod waiting;
 
@@ -22,14 +22,12 @@ use forwarding::Forwarding;
 use futures_lite::{AsyncReadExt as _, future};
 use inbox::Inbox;
 use pipelining::Pipeline;
-use pools::PoolState;
-pub(super) use pools::Pools;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
     Error, Input,
     request::{
         Reply, Request as ShardRequest, RowLimit, SessionId, SessionOptions, Source, StatementId,
-        TransactionState, Work,
+        TransactionState, Work, WriteTag,
     },
 };
 use shard_routing::{Ended, HomeSession};
@@ -90,7 +88,8 @@ struct ClientConnection {
     knows_unknown_outcome: bool,
     place: Place,
     caller: Caller,
-    pool: PoolState,
+    /// The write id of the next statement.
+    tag: Option<WriteTag>,
     pipeline: Pipeline,
     /// Set if its session is on another node.
     forwarding: Option<Forwarding>,
@@ -149,7 +148,7 @@ pub(super) async fn serve(
         trailer: None,
         sends_reports: false,
         dialect: Dialect::Dqlite,
-        pool: PoolState::default(),
+        tag: None,
         pipeline: Pipeline::default(),
         forwarding: None,
         place,
@@ -255,22 +254,20 @@ impl ClientConnection {
         if let Some(shard) = elsewhere {
             return Ok(Some(Ended::Elsewhere { shard, request }));
         }
-        if let Request::Pool(request) = request {
-            return Box::pin(self.serve_pool(request)).await;
+        if let Request::Session(request) = request {
+            return Box::pin(self.serve_session_request(request)).await;
         }
         if self.is_for_other_leader(&request) {
-            return Box::pin(self.proxy(request)).await;
+            Box::pin(self.proxy(request)).await?;
+        } else {
+            self.handle(request).await?;
         }
-        self.handle(request).await?;
         Ok(None)
     }
 
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
         self.place.release_request();
-        if !matches!(&response, Response::Rows(batch) if !batch.complete) {
-            self.return_session();
-        }
         let response = match self.incoming.has_typed_errors {
             true => response,
             false if self.gateway.managed.is_some() => with_busy_text(response.untyped()),
@@ -471,7 +468,7 @@ impl ClientConnection {
     async fn submit_and_wait(&mut self, request: ShardRequest) -> std::io::Result<ClientReply> {
         let issued = self.pipeline.issue(&request);
         if let Some(error) = issued.as_ref().and_then(|it| self.pipeline.rejection(it)) {
-            self.pool.tag = None;
+            self.tag = None;
             return Ok(ClientReply::rejected(error));
         }
         let is_forwarded = self.forwarding.is_some()
@@ -488,7 +485,7 @@ impl ClientConnection {
     }
 
     async fn submit_here(&mut self, request: ShardRequest) -> std::io::Result<ClientReply> {
-        let request = match (request, self.pool.tag.take()) {
+        let request = match (request, self.tag.take()) {
             (ShardRequest::Sql(work @ (Work::Execute(_) | Work::Query { .. })), Some(tag)) => {
                 ShardRequest::Write { work, tag }
             }
@@ -500,9 +497,9 @@ impl ClientConnection {
         let outcome = self.wait_for_reply(&pending).await?;
         self.note_opened(&outcome.reply);
         self.log_denial(&outcome.reply);
-        if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
+        if has_trailer {
             self.trailer = Some(Trailer {
-                position,
+                position: self.shard.handle().positions.newest(),
                 has_state: self.shard.with_sql(|sql| sql.has_state(self.session)),
                 report: pending.report().filter(|_| self.sends_reports),
             });

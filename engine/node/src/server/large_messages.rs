@@ -200,7 +200,9 @@ fn estimate(response: &Response) -> usize {
     let mut bytes = 4 * OVERHEAD;
     match response {
         Response::Rows(batch) => {
-            let names = batch.columns.iter().map(|at| OVERHEAD + at.name.len());
+            let names = batch.columns.iter().map(|at| {
+                OVERHEAD + at.name.len() + at.declared_type.as_ref().map_or(0, |it| 1 + it.len())
+            });
             bytes += names.sum::<usize>();
             bytes += batch
                 .rows

@@ -56,7 +56,6 @@ pub(crate) struct Gateway {
     pub(crate) transport: Transport,
     cores: WorkerCores,
     logins: Logins,
-    pools: dqlite::Pools,
     pub(crate) links: link::Links,
     http: OnceCell<Rc<dyn http::HttpService>>,
 }
@@ -74,7 +73,6 @@ impl Gateway {
         Rc::new(Self {
             logins: Logins::new(Arc::clone(shards.users()), cores.clone()),
             cores,
-            pools: dqlite::Pools::default(),
             links: link::Links::default(),
             http: OnceCell::new(),
             identity,
@@ -336,8 +334,7 @@ async fn greet_peer(
             .receive_from_peer(stream, hello.sender, &incoming)
             .await;
     } else if response.verdict == Verdict::Accepted && hello.purpose == Purpose::Snapshot {
-        let understood = hello.format_level_max();
-        shard.receive_snapshot(stream, understood).await;
+        shard.receive_snapshot(stream).await;
     } else if response.verdict == Verdict::Accepted && hello.purpose == Purpose::Pages {
         shard.serve_pages(stream).await?;
     }

@@ -20,16 +20,6 @@ use ringlite_runtime::transport::Transport;
 use super::leadership::Leadership;
 use super::positions::Positions;
 
-/// How a request gets to the leader.
-pub enum Path {
-    /// On a link, which may still be connecting.
-    Link(Arc<Connection>),
-    /// By the protocols of a release that has no links.
-    Released,
-    /// Not at all: no other node is known to lead, or this one is stopping.
-    None,
-}
-
 /// Work for the event loop.
 enum Job {
     Connect(Arc<Connection>),
@@ -71,53 +61,25 @@ impl LeaderLink {
         }
     }
 
-    /// The path to the current leader. Starts to connect if there is no link.
-    pub fn path(&self) -> Path {
+    /// The link to the current leader, which may still be connecting. `None` if no other node is
+    /// known to lead, or this one is stopping.
+    pub fn connection(&self) -> Option<Arc<Connection>> {
         let mut state = lock(&self.state);
-        let leader = self.leadership.leader_id();
-        if leader.is_none() || state.node.is_none() || leader == state.node {
-            return Path::None;
+        let leader = self.leadership.leader_id()?;
+        if state.node? == leader {
+            return None;
         }
-        match state
-            .current
-            .as_ref()
-            .filter(|at| Some(at.leader.id) == leader)
+        if let Some(current) = &state.current
+            && current.leader.id == leader
+            && current.link.is_open()
         {
-            Some(current) if current.link.is_open() => return Path::Link(Arc::clone(current)),
-            // An upgrade restarts the leader, which begins another term.
-            Some(current) if current.is_released_in(self.leadership.term()) => {
-                return Path::Released;
-            }
-            _ => {}
+            return Some(Arc::clone(current));
         }
-        let Some(leader) = self.leadership.leader() else {
-            return Path::None;
-        };
+        let leader = self.leadership.leader()?;
         let connection = Arc::new(Connection::new(leader, &self.leadership, &self.positions));
-        if self
-            .jobs
-            .send(Job::Connect(Arc::clone(&connection)))
-            .is_err()
-        {
-            return Path::None;
-        }
+        self.jobs.send(Job::Connect(Arc::clone(&connection))).ok()?;
         state.current = Some(Arc::clone(&connection));
-        Path::Link(connection)
-    }
-
-    /// The path once the link's handshake has ended, for a caller that cannot retry.
-    pub(crate) async fn connected(&self) -> Path {
-        const POLL_INTERVAL: Duration = Duration::from_millis(1);
-        let Path::Link(connection) = self.path() else {
-            return self.path();
-        };
-        while connection.is_connecting() {
-            executor::sleep(POLL_INTERVAL).await;
-        }
-        match connection.is_released_in(self.leadership.term()) {
-            true => Path::Released,
-            false => Path::Link(connection),
-        }
+        Some(connection)
     }
 
     /// Waits for `time`, or until leadership changes. It needs no thread or runtime of the caller.

@@ -357,11 +357,9 @@ impl Shard {
         if waiting.commits && reply.is_ok() {
             self.times.attribute(waiting.received_at, waiting.trace);
         }
-        match self.with_replica(Replica::serves_at) {
-            (applied, true) => self.handle().positions.acknowledge(Some(applied.0)),
-            // The iteration that has committed a write may also have ended the leadership.
-            (applied, false) => self.handle().positions.raise(applied.0),
-        }
+        // The iteration that has committed a write may also have ended the leadership.
+        let (applied, _) = self.with_replica(Replica::serves_at);
+        self.handle().positions.raise(applied.0);
         let is_received = waiting.waiter.deliver(Replied { reply, ..replied });
         if !is_received && replied.transaction == TransactionState::Begun {
             self.step(Input::Abandoned { request });

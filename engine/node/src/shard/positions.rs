@@ -1,6 +1,6 @@
 //! The position that covers all writes which this node has acknowledged in a shard.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{Error, Result};
@@ -14,8 +14,6 @@ pub struct Positions {
     cluster: u64,
     shard: u32,
     acknowledged: AtomicU64,
-    /// Whether the last leader has reported no position.
-    is_unknown: AtomicBool,
 }
 
 impl Positions {
@@ -24,7 +22,6 @@ impl Positions {
             cluster: cluster as u64,
             shard,
             acknowledged: AtomicU64::new(0),
-            is_unknown: AtomicBool::new(false),
         }
     }
 
@@ -33,29 +30,14 @@ impl Positions {
         self.cluster
     }
 
-    /// A leader has responded, with this commit index unless its version is older.
-    pub fn acknowledge(&self, index: Option<u64>) {
-        self.raise(index.unwrap_or(0));
-        if self.is_unknown.load(SeqCst) != index.is_none() {
-            self.is_unknown.store(index.is_none(), SeqCst);
-        }
-    }
-
     /// Includes a committed index.
     pub fn raise(&self, index: u64) {
         self.acknowledged.fetch_max(index, SeqCst);
     }
 
     /// The position that covers every write acknowledged so far.
-    ///
-    /// # Errors
-    /// The leader reports no positions.
-    pub fn newest(&self) -> Result<Position> {
-        if self.is_unknown.load(SeqCst) {
-            let what = "the leader runs an older version, which reports no positions: upgrade it";
-            return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
-        }
-        Ok(self.at(self.acknowledged.load(SeqCst)))
+    pub fn newest(&self) -> Position {
+        self.at(self.acknowledged.load(SeqCst))
     }
 
     /// The position of an index in this shard's log.

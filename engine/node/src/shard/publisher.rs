@@ -45,12 +45,11 @@ impl Publisher {
         self.published.set(None);
     }
 
-    /// Publishes the log position, the format level, the applied index and the leader.
+    /// Publishes the log position, the applied index and the leader.
     pub(super) fn publish(&self, sql: &Sql) {
         let readers = &self.handle.readers;
         let position = self.replica.with(Replica::log_position);
         readers.write_ids().publish(position);
-        sql.set_format_level(self.replica.with(Replica::format_level));
         let now = self.replica.with(|replica| {
             let (applied, serving) = replica.serves_at();
             (applied, serving, replica.serving_leader())

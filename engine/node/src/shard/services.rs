@@ -7,7 +7,7 @@ use std::rc::Rc;
 use ringlite_client::ClientError;
 use ringlite_log::{Claim, DataDirectory};
 use ringlite_protocol::DatabaseEntry;
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::NodeId;
 use ringlite_replica::member::Member;
 use ringlite_replica::request::{Request, SessionOptions};
 use ringlite_replica::{ClusterEvent, Error, Input, Replica};
@@ -119,10 +119,9 @@ impl Shard {
         self.members.receive(stream, from, incoming).await;
     }
 
-    /// Receives and installs a snapshot from a leader whose highest format level is `understood`.
-    pub(crate) async fn receive_snapshot(&self, stream: Stream, understood: FormatLevel) {
-        let level = understood.min(self.peers.identity().format_level_max);
-        self.snapshot_receiver.receive(stream, level).await;
+    /// Receives and installs a snapshot.
+    pub(crate) async fn receive_snapshot(&self, stream: Stream) {
+        self.snapshot_receiver.receive(stream).await;
     }
 
     /// Responds to a node that requests pages for a repair.

@@ -1,5 +1,5 @@
-//! Requests from the leader what a node needs to forward requests, and cannot find in its own log:
-//! the format level, and the users. A spare gets no log, or has only an outdated one.
+//! Requests from the leader what a node cannot find in its own log: the users, and the format level
+//! for its status. A spare gets no log, or has only an outdated one.
 
 use std::rc::Rc;
 use std::time::Duration;

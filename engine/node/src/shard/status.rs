@@ -19,15 +19,6 @@ impl ShardHandle {
     pub async fn status(&self) -> Option<Status> {
         query(&self.commands, ShardCommand::Summary).await.ok()
     }
-
-    /// The format level that the shard has reached. `None` if the shard is not running, or does not
-    /// know the level yet because the cluster is new or this node has just joined.
-    pub async fn format_level(&self) -> Option<ringlite_raft::FormatLevel> {
-        let levels = query(&self.commands, ShardCommand::FormatLevels)
-            .await
-            .ok()?;
-        (!levels.is_pending).then_some(levels.reached)
-    }
 }
 
 impl Shards {

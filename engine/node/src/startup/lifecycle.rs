@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringlite_raft::{ConfigError, MemberRole, NodeId};
+use ringlite_raft::{ConfigError, FormatLevel, LogIndex, MemberRole, NodeId};
 use ringlite_replica::{
     Config, NodeAddress, Replica, ShardPlace,
     member::{self, AddressSyntax, Member},
@@ -32,9 +32,9 @@ use crate::shard::readers::Readers;
 use crate::shard::{self, Shard};
 use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, DirectoryLock, Hint, Identity, ManifestFile};
-use ringlite_peers::Peers;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::seeds::Seeds;
+use ringlite_peers::{Peers, old_cluster};
 use ringlite_runtime::executor::{self, Receiver, Spin};
 use ringlite_runtime::machine::awake::{self, Awake};
 use ringlite_runtime::machine::cores::WorkerCores;
@@ -384,7 +384,6 @@ async fn start_shard(
     let identity = directory.identity().clone();
     // A node that has joined may not yet have a log that lists the other members.
     let recovered = directory.recover(!identity.joins && identity.members.len() == 1)?;
-    recovered.set_aside_files_of_dropped_names()?;
     let config = replica_config(&identity, setup, place)?;
     let replica = Replica::new(
         config,
@@ -397,6 +396,8 @@ async fn start_shard(
     )
     .map_err(|error| with_remedy(&error))?
     .with_writes(&recovered.manifest.writes);
+    check_upgrade(&replica, &identity, setup).await?;
+    recovered.set_aside_files_of_dropped_names()?;
     let sql = start_sql(directory, setup, &replica)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
@@ -487,6 +488,27 @@ fn contact_members(
         };
         executor::spawn(Rc::clone(shard).record_options(with_options)).detach();
     }
+}
+
+/// Rejects a rolling upgrade from too old a format level, before anything is written to the log.
+async fn check_upgrade(
+    replica: &Replica,
+    identity: &Identity,
+    setup: &ShardSetup,
+) -> std::result::Result<(), NodeError> {
+    let is_new = replica.consensus().last == LogIndex::ZERO;
+    if is_new || replica.format_level() >= FormatLevel::OLDEST_SERVED {
+        return Ok(());
+    }
+    let is_other_voter = |it: &Member| it.role == MemberRole::Voter && it.id.0 != identity.node;
+    let voters = replica.members().into_iter().filter(is_other_voter);
+    let (address, voters) = (&setup.introduction.address, voters.map(|it| it.address));
+    let checked = old_cluster::check(identity, address, voters, &setup.transport).await;
+    checked.map_err(|reason| {
+        // An application has long returned from starting its node, and may never ask for this.
+        warn!("this node cannot start: {reason}");
+        settings(format!("{reason}. The data directory is intact"))
+    })
 }
 
 /// Keeps the homes of the other members on disk, to recognise them after a restart.

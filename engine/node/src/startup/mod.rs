@@ -237,12 +237,11 @@ impl NodeSettings {
                 FormatLevel::NEWEST
             )));
         }
-        if self.format_level_max < FormatLevel::SETTINGS
-            && !self.shard.cluster.enforces_foreign_keys()
-        {
+        if self.format_level_max < FormatLevel::OLDEST_SERVED {
             return Err(settings(format!(
-                "--foreign-keys off needs format level {}: omit --format-level-max",
-                FormatLevel::SETTINGS
+                "this version needs format level {}: omit --format-level-max, or keep the \
+                 previous version to stay at a lower level",
+                FormatLevel::OLDEST_SERVED
             )));
         }
         if self.shard.cluster.voters == Some(0) {
@@ -259,12 +258,6 @@ impl NodeSettings {
             return Err(settings(format!("a node has 1 to {SHARDS_MAX} shards")));
         }
         memory::ShardMemory::new(&self.shard, self.shards.unwrap_or(1)).map_err(settings)?;
-        if self.leader_priority > Some(0) && self.format_level_max < FormatLevel::UNATTENDED {
-            return Err(settings(format!(
-                "--leader-priority needs format level {}: omit --format-level-max",
-                FormatLevel::UNATTENDED
-            )));
-        }
         self.check_read_replica()?;
         self.check_members()
     }
@@ -279,8 +272,6 @@ impl NodeSettings {
             "cannot be combined with --weight: a read replica never votes"
         } else if self.leader_priority > Some(0) {
             "cannot be combined with --leader-priority: a read replica never leads"
-        } else if self.format_level_max < FormatLevel::FOLLOWER_READS {
-            "needs a newer format level: omit --format-level-max"
         } else {
             return Ok(());
         };

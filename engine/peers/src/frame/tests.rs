@@ -66,17 +66,11 @@ fn frames() -> Vec<Frame> {
     };
     vec![
         Frame::Offer(head()),
-        Frame::Chunk {
-            file: 1,
-            offset: 0x0601,
-            bytes: Bytes::from_static(b"bytes"),
-        },
         Frame::FileEnd { file: 1, bytes: 9 },
         Frame::FileGone { file: 2 },
         Frame::End {
             targets: vec![LogIndex(0x0801), LogIndex(0x0802)],
         },
-        Frame::Resume(position),
         Frame::Received { bytes: 0x0901 },
         Frame::Done,
         Frame::Refused {

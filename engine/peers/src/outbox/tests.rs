@@ -43,8 +43,8 @@ struct Connection {
 }
 
 impl Connection {
-    fn with(has_fragments: bool, messages: &[Message]) -> Self {
-        let mut outbox = Outbox::new(has_fragments);
+    fn with(messages: &[Message]) -> Self {
+        let mut outbox = Outbox::default();
         for message in messages {
             outbox.push(0, message);
         }
@@ -67,34 +67,30 @@ impl Connection {
 }
 
 #[test]
-fn control_messages_overtake_as_far_as_the_peer_allows() {
+fn control_messages_overtake_appends() {
     let (first, second) = (append(100_000, true), append(10, true));
-    for has_fragments in [true, false] {
-        let mut connection = Connection::with(has_fragments, &[first.clone(), second.clone()]);
-        connection.write(5_000, false);
-        connection.outbox.push(0, &control(1));
-        connection.write(1 << 20, false);
-        let mut expected = [first.clone(), control(1), second.clone()];
-        expected.swap(0, usize::from(has_fragments));
-        assert!(connection.received == expected);
-    }
+    let mut connection = Connection::with(&[first.clone(), second.clone()]);
+    connection.write(5_000, false);
+    connection.outbox.push(0, &control(1));
+    connection.write(1 << 20, false);
+    assert!(connection.received == [control(1), first, second]);
 }
 
 #[test]
-fn only_compressible_data_on_slow_links_to_new_peers_is_compressed() {
-    for case in 0..8 {
-        let [has_fragments, is_slow, is_compressible] = [1, 2, 4].map(|bit| case & bit != 0);
+fn only_compressible_data_on_slow_links_is_compressed() {
+    for case in 0..4 {
+        let [is_slow, is_compressible] = [1, 2].map(|bit| case & bit != 0);
         let messages = [append(100_000, is_compressible)];
-        let mut connection = Connection::with(has_fragments, &messages);
+        let mut connection = Connection::with(&messages);
         connection.write(1 << 20, is_slow);
         assert!(connection.received == messages);
-        assert_eq!(connection.wire.len() < 100_000, case == 7, "{case}");
+        assert_eq!(connection.wire.len() < 100_000, case == 3, "{case}");
     }
 }
 
 #[test]
 fn appends_count_as_carried_with_their_size_on_the_wire() {
-    let mut connection = Connection::with(true, &[append(50_000, true)]);
+    let mut connection = Connection::with(&[append(50_000, true)]);
     assert_eq!(connection.outbox.take_carried_bytes(), 0);
     connection.write(60_000, true);
     connection.outbox.push(0, &append(1_000, true));
@@ -113,7 +109,7 @@ fn appends_count_as_carried_with_their_size_on_the_wire() {
 
 #[test]
 fn small_appends_on_an_idle_link_are_not_queued() {
-    let mut connection = Connection::with(true, &[]);
+    let mut connection = Connection::with(&[]);
     connection.write(10_000, true);
     connection.outbox.push(0, &append(1_000, true));
     assert!(!connection.outbox.has_bulk());
@@ -123,7 +119,7 @@ fn small_appends_on_an_idle_link_are_not_queued() {
 fn the_messages_of_a_follower_stay_in_order() {
     let (term, body) = (Term(1), vec![1].into());
     let messages = [Message::Application { term, body }, control(1)];
-    let mut connection = Connection::with(true, &messages);
+    let mut connection = Connection::with(&messages);
     connection.write(0, false);
     assert_eq!(connection.received, messages);
 }
@@ -131,7 +127,7 @@ fn the_messages_of_a_follower_stay_in_order() {
 #[test]
 fn a_newer_term_discards_the_appends_that_have_not_begun() {
     let large = append(100_000, true);
-    let mut connection = Connection::with(true, &[large.clone(), append(10, true)]);
+    let mut connection = Connection::with(&[large.clone(), append(10, true)]);
     connection.write(5_000, false);
     connection.outbox.push(0, &control(2));
     connection.write(1 << 20, false);
@@ -141,7 +137,7 @@ fn a_newer_term_discards_the_appends_that_have_not_begun() {
 
 #[test]
 fn the_receiver_knows_the_age_of_a_backlog_until_it_ends() {
-    let mut connection = Connection::with(true, &[append(100_000, true)]);
+    let mut connection = Connection::with(&[append(100_000, true)]);
     let age = Duration::from_secs(1);
     connection.outbox.bulk[0].since -= age;
     connection.write(5_000, false);
@@ -158,18 +154,13 @@ fn a_heartbeat_that_overtakes_appends_reports_the_backlog() {
         matched_by_all: LogIndex(1),
         round: 1,
     };
-    for has_fragments in [true, false] {
-        let messages = [append(10, true), heartbeat.clone()];
-        let mut connection = Connection::with(has_fragments, &messages);
-        connection.write(0, false);
-        assert_eq!(connection.received, messages[1..]);
-        assert_eq!(
-            connection.measured.backlog_since.get().is_some(),
-            has_fragments
-        );
-        connection.write(1 << 20, false);
-        assert_eq!(connection.measured.backlog_since.get(), None);
-    }
+    let messages = [append(10, true), heartbeat];
+    let mut connection = Connection::with(&messages);
+    connection.write(0, false);
+    assert_eq!(connection.received, messages[1..]);
+    assert!(connection.measured.backlog_since.get().is_some());
+    connection.write(1 << 20, false);
+    assert_eq!(connection.measured.backlog_since.get(), None);
 }
 
 proptest! {
@@ -184,7 +175,7 @@ proptest! {
         steps in prop::collection::vec((0..17_u32, any::<[bool; 2]>(), 0..20_000_usize), 1..12),
         (at, flip) in any::<(prop::sample::Index, u8)>(),
     ) {
-        let (mut connection, mut sent) = (Connection::with(true, &[]), Vec::new());
+        let (mut connection, mut sent) = (Connection::with(&[]), Vec::new());
         for (size, [is_compressible, is_slow], allowance) in steps {
             let message = append(1 << size, is_compressible);
             connection.outbox.push(0, &message);

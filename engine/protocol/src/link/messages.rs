@@ -10,6 +10,7 @@ use ringlite_replica::request::{
     Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
     WriteTag,
 };
+use ringlite_replica::rows::split_declared_types;
 
 use crate::body::{BodyReader, check_string, put_blob, put_u64};
 use crate::session_report::{self, REPORT_BYTES};
@@ -52,8 +53,7 @@ pub struct Run {
     pub tag: Option<WriteTag>,
     /// `None` only opens the session.
     pub work: Option<Work>,
-    /// Whether the caller has issued it in a transaction. Only a leader that has reported
-    /// [`RunStatus::is_guarded`] understands this.
+    /// Whether the caller has issued it in a transaction.
     pub in_transaction: bool,
 }
 
@@ -82,8 +82,6 @@ pub struct RunStatus {
     pub has_open_failed: bool,
     /// Whether the session has ended, with its transaction.
     pub has_ended: bool,
-    /// Whether the leader understands [`Run::in_transaction`].
-    pub is_guarded: bool,
     /// A log index that includes all that the request has committed.
     pub index: u64,
     /// Only if the flags of the session's [`Open`] have requested it.
@@ -125,6 +123,8 @@ const PREPARE: u64 = 6;
 const FINALIZE: u64 = 7;
 /// Added to the kind of work.
 const IN_TRANSACTION: u64 = 1 << 8;
+/// A byte of [`RunStatus`], without which version 0.4.0 never adds [`IN_TRANSACTION`].
+const UNDERSTANDS_MARKS: u8 = 1;
 /// In place of a statement's id: SQL text follows.
 const TEXT: u64 = u64::MAX;
 
@@ -325,22 +325,14 @@ impl RunStatus {
             Some(TransactionState::Open) => 2,
             Some(TransactionState::Begun) => 3,
         };
-        let flags = [
-            self.has_state,
-            self.has_open_failed,
-            self.has_ended,
-            self.is_guarded,
-            self.report.is_some(),
-        ]
-        .map(u8::from);
         let mut out = Vec::with_capacity(128);
         out.extend([
             transaction,
-            flags[0],
-            flags[1],
-            flags[2],
-            flags[3],
-            flags[4],
+            self.has_state.into(),
+            self.has_open_failed.into(),
+            self.has_ended.into(),
+            UNDERSTANDS_MARKS,
+            self.report.is_some().into(),
             0,
             0,
         ]);
@@ -359,7 +351,7 @@ impl RunStatus {
                 has_state,
                 has_open_failed,
                 has_ended,
-                is_guarded,
+                _,
                 has_report,
                 ..,
             ],
@@ -375,7 +367,6 @@ impl RunStatus {
             has_state: has_state != 0,
             has_open_failed: has_open_failed != 0,
             has_ended: has_ended != 0,
-            is_guarded: is_guarded != 0,
             index: u64::from_le_bytes(*rest.first_chunk()?),
             report: session_report::read(&rest[WORD_BYTES..]).filter(|_| has_report != 0),
         })
@@ -383,8 +374,8 @@ impl RunStatus {
 }
 
 /// Reads the responses that follow a [`RunStatus`], and joins their rows. Returns `None` if they
-/// are malformed.
-pub fn decode_reply(mut responses: &[u8]) -> Option<Result<Reply, Error>> {
+/// are malformed. `declares_types`: the session's [`Open`] has requested declared types.
+pub fn decode_reply(mut responses: &[u8], declares_types: bool) -> Option<Result<Reply, Error>> {
     let mut earlier_rows = Vec::new();
     loop {
         let (header, mut rest) = responses.split_first_chunk::<FRAME_HEADER_BYTES>()?;
@@ -394,9 +385,14 @@ pub fn decode_reply(mut responses: &[u8]) -> Option<Result<Reply, Error>> {
         let response = Response::decode(header.kind, header.schema, body).ok()?;
         match response.into_reply()? {
             Ok(Reply::Rows(batch)) if !rest.is_empty() => earlier_rows.extend(batch.rows),
-            Ok(Reply::Rows(mut batch)) if !earlier_rows.is_empty() => {
-                earlier_rows.append(&mut batch.rows);
-                batch.rows = earlier_rows;
+            Ok(Reply::Rows(mut batch)) => {
+                if !earlier_rows.is_empty() {
+                    earlier_rows.append(&mut batch.rows);
+                    batch.rows = earlier_rows;
+                }
+                if declares_types {
+                    batch.columns = split_declared_types(&batch.columns);
+                }
                 return Some(Ok(Reply::Rows(batch)));
             }
             reply => return Some(reply),
@@ -484,6 +480,6 @@ fn read_headers(reader: &mut BodyReader<'_>) -> Result<Vec<(String, Vec<u8>)>, W
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn decode_anything(bytes: &[u8]) {
     let _ = (Header::decode(bytes), RunStatus::decode(bytes));
-    drop((Run::decode(bytes), decode_reply(bytes)));
+    drop((Run::decode(bytes), decode_reply(bytes, true)));
     drop((HttpRequest::decode(bytes), HttpResponse::decode(bytes)));
 }

@@ -213,6 +213,7 @@ fn batches_of_rows_are_joined_unless_an_error_follows() {
         columns: Arc::new([Column {
             name: "a".into(),
             kind: ColumnKind::Plain,
+            declared_type: None,
         }]),
         rows: (0..number)
             .map(|_| vec![Value::Text("\0".into())])
@@ -225,7 +226,7 @@ fn batches_of_rows_are_joined_unless_an_error_follows() {
             let response = Response::of_reply(reply);
             response.encode_in(Dialect::Extended, &mut bytes).unwrap();
         }
-        decode_reply(&bytes).unwrap()
+        decode_reply(&bytes, false).unwrap()
     };
     let rows = |number| Ok(Reply::Rows(batch(number, true)));
     assert_eq!(decoded(rows(1)), rows(3));
@@ -233,6 +234,25 @@ fn batches_of_rows_are_joined_unless_an_error_follows() {
         decoded(Err(Error::interrupted())),
         Err(Error::interrupted())
     );
+}
+
+#[test]
+fn a_name_ends_with_a_declared_type_only_if_the_session_has_requested_it() {
+    for (declared_type, sent) in [(Some("INT"), "a\x1fb\x1fINT\0"), (None, "a\x1fb\0")] {
+        let reply = Ok(Reply::Rows(RowBatch {
+            columns: Arc::new([Column {
+                name: "a\x1fb".into(),
+                kind: ColumnKind::Plain,
+                declared_type: declared_type.map(String::from),
+            }]),
+            rows: Vec::new(),
+            complete: true,
+        }));
+        let (response, mut bytes) = (Response::of_reply(reply.clone()), Vec::new());
+        response.encode_in(Dialect::Extended, &mut bytes).unwrap();
+        assert!(bytes[16..].starts_with(sent.as_bytes()));
+        assert_eq!(decode_reply(&bytes, declared_type.is_some()), Some(reply));
+    }
 }
 
 fn work() -> impl Strategy<Value = Option<Work>> {
@@ -316,7 +336,6 @@ proptest! {
             has_state: flag,
             has_open_failed: !flag,
             has_ended: number % 2 == 0,
-            is_guarded: number % 3 == 0,
             index: number,
             report: flag.then_some(SessionReport { serial: number >> 8, ..Default::default() }),
         };

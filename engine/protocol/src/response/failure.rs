@@ -32,14 +32,11 @@ impl From<Error> for Response {
 }
 
 impl Response {
-    /// The form of this response for a peer that has not announced typed errors.
+    /// The form of this response for a client that has not announced typed errors.
     #[doc(hidden)]
     pub fn untyped(self) -> Self {
         match self {
-            Self::TypedFailure { code, error, .. } => Self::Failure {
-                code,
-                message: error.released_text(),
-            },
+            Self::TypedFailure { code, message, .. } => Self::Failure { code, message },
             other => other,
         }
     }

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// The fields of a shard in the first release.
-fn first_release() -> Value {
+/// A shard without its optional fields.
+fn shard_status() -> Value {
     let member = json!({
         "id": 1, "address": "a:1", "role": "voter", "assigned": "standby", "leader": true,
         "failure_domain": 2, "weight": 3, "joined": true, "matched_index": 4, "lag": 1,
@@ -35,17 +35,9 @@ fn read(json: &Value) -> NodeStatus {
 }
 
 #[test]
-fn the_status_of_the_first_release_gains_no_values() {
-    let mut expected = first_release();
-    expected["members"][0]["format_level_max"] = Value::Null;
-    expected["shards"] = Value::Null;
-    assert_eq!(json!(read(&first_release())), expected);
-}
-
-#[test]
-fn the_status_of_0_2_0_keeps_every_field() {
+fn a_status_keeps_every_field() {
     let added = json!({"format_level": 3, "core_held": {"ms": 24, "by": "a task"}});
-    let mut first = with(first_release(), &added);
+    let mut first = with(shard_status(), &added);
     first["members"][0]["format_level_max"] = 3.into();
     let shard = |number: u64| with(first.clone(), &json!({"shard": number, "follows": false}));
     let work = json!({
@@ -64,15 +56,15 @@ fn the_status_of_0_2_0_keeps_every_field() {
 
 #[test]
 fn fields_and_stages_of_a_newer_version_are_ignored() {
-    let mut newer = with(first_release(), &json!({"new": [1]}));
+    let mut newer = with(shard_status(), &json!({"new": [1]}));
     newer["members"][0]["new"] = true.into();
     let stage = with(newer["stages"][0].clone(), &json!({"stage": "new"}));
     newer["stages"].as_array_mut().unwrap().push(stage);
-    assert_eq!(read(&newer), read(&first_release()));
+    assert_eq!(read(&newer), read(&shard_status()));
 }
 
 #[test]
-fn a_released_node_with_one_shard_is_understood() {
+fn a_node_with_one_shard_is_understood() {
     let status: NodeStatus = serde_json::from_str(r#"{"id":1,"shards":null}"#).unwrap();
     assert_eq!(status.shard(0).map(|shard| shard.id), Some(1));
     assert_eq!(json!(status).get("shards"), Some(&json!(null)));

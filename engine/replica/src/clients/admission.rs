@@ -1,7 +1,5 @@
 //! The conditions outside `clients/` that decide whether a write may start.
 
-use ringlite_raft::FormatLevel;
-
 use crate::context::Context;
 use crate::databases::{Databases, Dispute};
 use crate::members::Members;
@@ -92,9 +90,5 @@ impl<'a> Admission<'a> {
 
     pub(super) fn has_uncommitted_record(&self, owner: Owner) -> bool {
         self.speculation.has_record(owner)
-    }
-
-    pub(super) fn level_of_all_members(&self, context: &Context) -> FormatLevel {
-        self.members.levels.common_format_level(context)
     }
 }

@@ -3,10 +3,9 @@
 //! One request for the leader's read index serves all reads that wait. A read is released when that
 //! index is applied. If that takes long it fails with "not leader", and its caller forwards it.
 
-use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_raft::LogIndex;
 
 use crate::context::Context;
-use crate::members::PeerLevels;
 use crate::request::RequestId;
 
 /// How long a read waits for its index to be applied.
@@ -85,20 +84,11 @@ impl FollowerReads {
 
     /// Sends that request at the end of an iteration. If it cannot, it returns the reads to
     /// forward.
-    pub(crate) fn request_read_index(
-        &mut self,
-        context: &mut Context,
-        levels: &PeerLevels,
-    ) -> Vec<RequestId> {
+    pub(crate) fn request_read_index(&mut self, context: &mut Context) -> Vec<RequestId> {
         if !self.needs_read_index() {
             return Vec::new();
         }
-        let level =
-            (context.raft.leader()).and_then(|leader| levels.format_level_max_of(context, leader));
-        let is_supported = level.min(Some(context.config.raft.format_level_max))
-            >= Some(FormatLevel::FOLLOWER_READS);
-        let request = is_supported.then(|| context.raft.request_read_index());
-        let Some(request) = request.flatten() else {
+        let Some(request) = context.raft.request_read_index() else {
             return self.take_reads(|read| read.stage != Stage::Applying);
         };
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringlite_raft::{FormatLevel, Role};
+use ringlite_raft::Role;
 
 use super::{Admission, Clients};
 use crate::context::Context;
@@ -152,17 +152,7 @@ impl Clients {
         if raft.role != Role::Leader || (tag.term != raft.term && !mutation!(TagOfAnyTermRuns)) {
             return self.reject(context, request, Error::NotLeader { leader: None });
         }
-        let is_retry = tag.is_retry();
-        if context.format_level() < FormatLevel::WRITE_IDS {
-            return match (is_retry, tag.key) {
-                (true, _) => self.respond(context, request, Ok(Reply::Expired), Until::Now),
-                (false, Some(_)) => {
-                    self.reject(context, request, keys_unsupported(context, admission));
-                }
-                (false, None) => self.run(context, admission, request, work),
-            };
-        }
-        let needs_fence = is_retry && tag.shares_term && !mutation!(RetryDoesNotFence);
+        let needs_fence = tag.is_retry() && tag.shares_term && !mutation!(RetryDoesNotFence);
         if needs_fence && !self.retries.fence(&tag) {
             return self.respond(context, request, Ok(Reply::Expired), Until::Now);
         }
@@ -332,19 +322,6 @@ impl Clients {
     pub(crate) fn write_id_of(&self, request: RequestId) -> Option<WriteId> {
         self.retries.id_of(request)
     }
-}
-
-fn keys_unsupported(context: &Context, admission: &Admission<'_>) -> Error {
-    if admission.level_of_all_members(context) >= FormatLevel::WRITE_IDS {
-        return Error::busy(BusyReason::FormatLevelRising);
-    }
-    let what = format!(
-        "idempotency keys require format level {}, and the cluster is at level {}: upgrade and \
-             start all members, or send the request without a key",
-        FormatLevel::WRITE_IDS,
-        context.format_level()
-    );
-    Error::misuse(rusqlite::ffi::SQLITE_ERROR, what)
 }
 
 fn earlier_attempt_runs() -> Error {

@@ -1,6 +1,6 @@
 //! Queries about the free space on the members' disks.
 
-use ringlite_raft::{EntryKind, FormatLevel, Input as ToRaft, LogIndex, NodeId};
+use ringlite_raft::{EntryKind, Input as ToRaft, LogIndex, NodeId};
 
 use super::Context;
 use crate::{DiskSpace, Error, payload};
@@ -117,14 +117,7 @@ impl Context {
     /// Records the state of this node's disk, which Raft reports to the leader.
     pub(crate) fn disk_measured(&mut self, space: DiskSpace) {
         self.disk_space = space;
-        let reported = match space {
-            // An older leader would take it for free space.
-            DiskSpace::Reserve(_) if self.format_level() < FormatLevel::UNATTENDED => {
-                DiskSpace::Exhausted
-            }
-            space => space,
-        };
-        let bytes = reported.encode();
+        let bytes = space.encode();
         self.raft.step(ToRaft::Room { bytes });
     }
 }

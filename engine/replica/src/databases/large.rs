@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+use ringlite_raft::{EntryKind, LogIndex};
 use ringlite_vfs::{Page, PageNumber, Refusal, Verdict};
 
 use super::Catalogue;
@@ -18,9 +18,6 @@ use crate::payload::{DatabaseChange, encode_ahead, encode_discard};
 use crate::request::SessionId;
 use crate::speculation::{LargeStep, Speculation};
 use crate::{DatabaseEffect, DatabaseId, Effect, Offer};
-
-/// The first format level at which all members stage chunks on disk, and can discard them.
-const LARGE_LEVEL: FormatLevel = FormatLevel(3);
 
 /// For this long after another transaction's commit, chunks are half as large and sent one at a
 /// time, because the next commit has to wait for the entries before it.
@@ -133,12 +130,6 @@ impl Large {
         let bytes = offer.frames as u64 * page_bytes as u64;
         let growth =
             (u64::from(offer.page_count) * page_bytes as u64).saturating_sub(state.bytes());
-        if context.format_level() < LARGE_LEVEL {
-            let reason = "the transaction changes more than a transaction may until all members \
-                          have a version with format level 3, and was rolled back: make it \
-                          smaller, or finish the upgrade";
-            return self.stop_sending(context, database, reason.into());
-        }
         if let Err(reason) = context.check_space_for_large(bytes, growth) {
             return self.stop_sending(context, database, reason);
         }

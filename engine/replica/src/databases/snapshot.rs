@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringlite_raft::{FormatLevel, InstallError, LogIndex, NodeId, SnapshotResult};
+use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
 
 use super::content::FileStatus;
 use super::staged_pages::StagedPages;
@@ -278,7 +278,6 @@ impl Databases {
             file.is_incomplete |= overwrites || right.is_none();
         }
         self.snapshots.serial += 1;
-        let states_size = context.format_level() >= FormatLevel::CONTENT_DIGESTS;
         SnapshotHead {
             id: SnapshotId {
                 term: context.raft.status().term,
@@ -288,7 +287,7 @@ impl Databases {
             configuration,
             databases,
             writes: writes.save(base.index),
-            bytes: u64::from(states_size) * bytes,
+            bytes,
             overwrites,
         }
     }

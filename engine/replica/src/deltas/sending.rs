@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringlite_entries::delta;
-use ringlite_raft::{EntryId, FormatLevel, Input as ToRaft, LogIndex, Message, NodeId, Term};
+use ringlite_raft::{EntryId, Input as ToRaft, LogIndex, Message, NodeId, Term};
 
 use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Catalogue;
-use crate::members::PeerLevels;
 use crate::payload::{self, Section};
 
 /// Deltas are tried again after this long, however few entries a slow link has carried meanwhile.
@@ -57,11 +56,10 @@ impl Deltas {
         &mut self,
         context: &mut Context,
         catalogue: &Catalogue,
-        levels: &PeerLevels,
         first: LogIndex,
         page_bytes: usize,
     ) {
-        if page_bytes > delta::PAGE_BYTES_MAX || !self.is_delta_wanted(context, levels, first) {
+        if page_bytes > delta::PAGE_BYTES_MAX || !self.is_delta_wanted(context, first) {
             return;
         }
         let indexes = (first.0..=context.raft.last().0).map(LogIndex);
@@ -90,15 +88,12 @@ impl Deltas {
     }
 
     /// Whether a member could use the delta of a new entry, now or when it reconnects.
-    fn is_delta_wanted(&self, context: &Context, levels: &PeerLevels, index: LogIndex) -> bool {
+    fn is_delta_wanted(&self, context: &Context, index: LogIndex) -> bool {
         let Some(entry) = context.raft.entry_id(index) else {
             return false;
         };
-        self.behind_slow_links(context).any(|member| {
-            let level = levels.format_level_max_of(context, member);
-            shares_deltas(context, level.unwrap_or(context.format_level()))
-                && !self.wants_whole_pages(context, member, entry.term, index)
-        })
+        self.behind_slow_links(context)
+            .any(|member| !self.wants_whole_pages(context, member, entry.term, index))
     }
 
     fn wants_whole_pages(
@@ -132,17 +127,8 @@ impl Deltas {
     }
 
     /// Replaces the payloads of an append by their deltas, as far as the receiver accepts them.
-    pub(crate) fn with_deltas(
-        &self,
-        context: &Context,
-        levels: &PeerLevels,
-        to: NodeId,
-        message: Message,
-    ) -> Message {
-        let level = levels.format_level_max_of(context, to);
-        if self.sending.fast_links.contains(&to)
-            || !level.is_some_and(|level| shares_deltas(context, level))
-        {
+    pub(crate) fn with_deltas(&self, context: &Context, to: NodeId, message: Message) -> Message {
+        if self.sending.fast_links.contains(&to) {
             return message;
         }
         let mut append = match DeltaAppend::from_plain(message) {
@@ -188,8 +174,4 @@ impl Deltas {
             context.raft.step(ToRaft::Resend { peer, from });
         }
     }
-}
-
-fn shares_deltas(context: &Context, peer_level: FormatLevel) -> bool {
-    peer_level.min(context.config.raft.format_level_max) >= FormatLevel::COMPRESSION
 }

@@ -102,6 +102,7 @@ table! {
     enum BusyReason;
     /// The description in [`Error::Busy`](crate::Error::Busy).
     fn text;
+    // 48 and 88 are retired.
     0 Other "the node has reached a resource limit",
     1 ResultTooLarge "the result is larger than the limit for one response: select fewer rows or \
         columns in each query",
@@ -126,7 +127,6 @@ table! {
     45 IndexQueueFull "too many reads are waiting for this node to catch up",
     46 IndexNotApplied "this node has not applied the requested log index",
     47 EarlierAttempt "an earlier attempt of this write is still running",
-    48 FormatLevelRising "the cluster is raising its format level",
     49 ChangeConsumers "too many consumers of changes are catching up",
     // Databases.
     60 DatabaseIncomplete "this node's copy of the database is not complete yet",
@@ -146,7 +146,6 @@ table! {
     86 AddressInUse "the member with this address is still responding",
     87 ShardsLagging "the first shard has applied the change, but others have not yet: leave the \
         node running until `ringlite cluster status ADDR` reports that all shards follow",
-    88 FormatLevel "the cluster has not reached the format level that stores settings",
     // The node.
     100 Starting "the node is starting, or waiting for the other members to form its cluster",
     101 WrongPasswords "too many different wrong passwords came from this address",

@@ -11,12 +11,12 @@ use super::reports::Reports;
 use super::roles::{Candidate, Presence, next_change};
 use super::secondary_shards::voter_lost_by;
 use super::{Members, managed};
+use crate::Error;
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::error::BusyReason;
 use crate::member::Member;
 use crate::request::{MemberRequest, Reply, RequestId};
-use crate::{ClusterSettings, Error};
 
 /// The maximum number of pending requests.
 const GOALS_MAX: usize = 64;
@@ -224,39 +224,27 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
             None => Err(no_member(*id)),
         },
         MemberRequest::Prioritize { id, priority } => {
-            step_to_priority(context, find(*id).ok_or_else(|| no_member(*id))?, *priority)
+            let member = find(*id).ok_or_else(|| no_member(*id))?;
+            Ok(step_to_priority(member, *priority))
         }
-        MemberRequest::Configure { options } => step_to_settings(context, *options),
+        MemberRequest::Configure { options } => {
+            let settings = context.settings_with(*options);
+            Ok(settings.map_or(Step::Done(Reply::Done), Step::Store))
+        }
         MemberRequest::Transfer { .. } => unreachable!("a transfer is not a goal"),
     }
 }
 
-fn step_to_settings(context: &Context, options: ClusterSettings) -> Result<Step, Error> {
-    let needed = match options.managed {
-        Some(_) => FormatLevel::UNATTENDED,
-        None => FormatLevel::SETTINGS,
-    };
-    if context.format_level() < needed {
-        // Not a wait: the level may stay for days, and a waiting goal blocks changes of roles.
-        return Err(Error::busy(BusyReason::FormatLevel));
-    }
-    let settings = context.settings_with(options);
-    Ok(settings.map_or(Step::Done(Reply::Done), Step::Store))
-}
-
-fn step_to_priority(context: &Context, member: &Member, priority: u64) -> Result<Step, Error> {
+fn step_to_priority(member: &Member, priority: u64) -> Step {
     if member.leader_priority == priority {
-        return Ok(Step::Done(Reply::Done));
-    }
-    if context.format_level() < FormatLevel::UNATTENDED {
-        return Err(Error::busy(BusyReason::FormatLevel));
+        return Step::Done(Reply::Done);
     }
     let wanted = Member {
         leader_priority: priority,
         ..member.clone()
     };
     let (id, context) = (member.id, wanted.context());
-    Ok(Step::Change(MembershipChange::SetContext { id, context }))
+    Step::Change(MembershipChange::SetContext { id, context })
 }
 
 fn step_to_assignment(

@@ -1,10 +1,9 @@
-//! Requests that a leader holds back: during a leadership transfer, and until a new log has its
-//! format level. They then run if this node is still the leader.
+//! Requests that a leader holds back during a leadership transfer. They then run if this node is
+//! still the leader.
 
 use std::collections::VecDeque;
 
 use super::Members;
-use crate::context::Context;
 use crate::request::{Request, RequestId, SessionId, SessionOptions};
 
 type HeldRequest = (RequestId, SessionOptions, Request);
@@ -37,21 +36,14 @@ impl HeldRequests {
 }
 
 impl Members {
-    /// Whether new requests have to wait.
-    pub(crate) fn holds_requests(&self, context: &Context) -> bool {
-        let may_raise_level = context.serving && !context.is_flushing;
-        self.transfer.is_transferring_leadership()
-            || may_raise_level && self.levels.is_first_level_pending(context)
-    }
-
     /// Whether a held request can resume.
-    pub(crate) fn can_release_request(&self, context: &Context) -> bool {
-        !self.held.0.is_empty() && !self.holds_requests(context)
+    pub(crate) fn can_release_request(&self) -> bool {
+        !self.held.0.is_empty() && !self.transfer.is_transferring_leadership()
     }
 
     /// Takes the next held request, if it can resume.
-    pub(crate) fn release_request(&mut self, context: &Context) -> Option<HeldRequest> {
-        match self.can_release_request(context) {
+    pub(crate) fn release_request(&mut self) -> Option<HeldRequest> {
+        match self.can_release_request() {
             true => self.held.0.pop_front(),
             false => None,
         }

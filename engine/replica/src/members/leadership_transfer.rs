@@ -174,7 +174,6 @@ impl Members {
 
     /// Another voter that could serve now, although its disk may be nearly full.
     pub(crate) fn unimpaired_voter(&self, context: &Context) -> Option<NodeId> {
-        // At older format levels, members report no impairments.
         other_current_voters(context).find(|&id| {
             self.reports.impairment_of(id).is_none()
                 && context.space_on(id) != crate::DiskSpace::Exhausted

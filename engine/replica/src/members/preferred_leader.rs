@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringlite_raft::{FormatLevel, MemberRole, Message, NodeId, Term};
+use ringlite_raft::{MemberRole, Message, NodeId, Term};
 
 use super::Members;
 use super::leadership_transfer::Purpose;
@@ -206,7 +206,7 @@ impl Members {
                 Hold::NotBack(HOLD_TICKS << self.disk_lag.episodes().min(HOLD_DOUBLINGS_MAX))
             }
         };
-        if context.config.shard.is_first() && context.format_level() >= FormatLevel::UNATTENDED {
+        if context.config.shard.is_first() {
             let message = hold.encode(context.raft.status().term);
             let after = None;
             (context.effects).push_back(Effect::Send { to, message, after });

@@ -2,12 +2,12 @@
 //! take over, and which voters it cannot reach. A leader reports to all why it cannot serve.
 //!
 //! A member repeats its report while the report is not empty, and the receiver forgets a report
-//! that is not repeated. So a lost message, or a member of an older version, needs no special case.
+//! that is not repeated. So a lost message needs no special case.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ringlite_raft::{EntryId, FormatLevel, MEMBERS_MAX, Message, NodeId, Term};
+use ringlite_raft::{EntryId, MEMBERS_MAX, Message, NodeId, Term};
 
 use crate::Effect;
 use crate::context::Context;
@@ -150,8 +150,7 @@ impl Reports {
         let since = |id: &NodeId| (*id, *self.cut_off_since.get(id).unwrap_or(&now));
         self.cut_off_since = cut_off.map(since).collect();
         context.impaired_leader.take_if(|(_, until)| *until <= now);
-        let is_due = now >= self.next_at && context.format_level() >= FormatLevel::UNATTENDED;
-        let Some(leader) = context.raft.leader().filter(|_| is_due) else {
+        let Some(leader) = context.raft.leader().filter(|_| now >= self.next_at) else {
             return;
         };
         self.next_at = now + u64::from(context.config.raft.heartbeat_ticks.min(INTERVAL_TICKS_MAX));

@@ -125,7 +125,6 @@ impl Members {
         self.following.settled_at = context.now + SETTLE_TIMEOUTS * timeout;
         self.following.attempt = None;
         self.preference.elected(context);
-        self.settings.count_roles(context);
     }
 
     /// On each tick: takes the next step towards the first shard's members and leader.

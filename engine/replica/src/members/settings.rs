@@ -1,12 +1,12 @@
 //! Cluster-wide settings, which must not change when leadership moves.
 //!
-//! From format level 4 on they are part of the first shard's configuration. The *options* that
-//! a node is started with are recorded there once for each start, so the most recent start wins,
-//! and an option that is left out changes nothing. Until they are recorded, the node applies its
-//! options on top of the stored settings.
+//! They are part of the first shard's configuration. The *options* that a node is started with are
+//! recorded there once for each start, so the most recent start wins, and an option that is left
+//! out changes nothing. Until they are recorded, the node applies its options on top of the stored
+//! settings.
 //!
-//! Below that level nothing is stored. A leader applies its own options, and without them keeps the
-//! voters and standbys that it found when it was elected.
+//! A log below format level 4 has none. The leader that raises its level stores its own options,
+//! and without them keeps the voters and standbys that it finds.
 
 use bytes::Bytes;
 use ringlite_raft::{FormatLevel, MemberRole};
@@ -20,8 +20,6 @@ use crate::{ClusterSettings, RoleTargets};
 pub(crate) struct Settings {
     /// Whether the cluster has recorded this node's options since it started.
     are_options_recorded: bool,
-    /// The voters and standbys at this node's last election.
-    roles_at_election: Option<RoleTargets>,
     /// On the other shards: the settings of the first shard.
     of_first_shard: Option<ClusterSettings>,
 }
@@ -33,7 +31,7 @@ impl Settings {
             return settings;
         }
         if context.format_level() < FormatLevel::SETTINGS {
-            return context.config.options.or(self.inferred_settings(context));
+            return context.config.options.or(Self::inferred_settings(context));
         }
         match self.has_unrecorded_options(context) {
             true => context.config.options.or(context.stored_settings()),
@@ -50,33 +48,22 @@ impl Settings {
 
     /// The settings that the members imply if none are stored. A cluster that has, or was
     /// bootstrapped with, more voters or standbys than the default was meant to have them.
-    fn inferred_settings(&self, context: &Context) -> ClusterSettings {
+    fn inferred_settings(context: &Context) -> ClusterSettings {
         let default = RoleTargets::default();
-        let found = self.roles_at_election.unwrap_or(default);
-        let voters = found
-            .voters
-            .max(context.config.raft.bootstrap.voter_count());
+        let members = context.raft.configuration().members();
+        let count = |role| members.iter().filter(|member| member.role == role).count();
+        let voters = count(MemberRole::Voter).max(context.config.raft.bootstrap.voter_count());
+        let standbys = count(MemberRole::Standby);
         ClusterSettings {
             voters: (voters > default.voters).then_some(voters),
-            standbys: (found.standbys > default.standbys).then_some(found.standbys),
+            standbys: (standbys > default.standbys).then_some(standbys),
             ..ClusterSettings::default()
         }
     }
 
-    /// Counts the roles once, at the election. A running count would grow with each replacement of
-    /// a voter, which promotes before it demotes.
-    pub(super) fn count_roles(&mut self, context: &Context) {
-        let members = context.raft.configuration().members();
-        let count = |role| members.iter().filter(|member| member.role == role).count();
-        self.roles_at_election = Some(RoleTargets {
-            voters: count(MemberRole::Voter),
-            standbys: count(MemberRole::Standby),
-        });
-    }
-
-    /// The settings to store in the entry that raises the format level to `level`.
-    pub(super) fn settings_at(&self, context: &Context, level: FormatLevel) -> Bytes {
-        match level >= FormatLevel::SETTINGS && context.config.shard.is_first() {
+    /// The settings to store in the entry that raises the format level.
+    pub(super) fn settings_to_store(&self, context: &Context) -> Bytes {
+        match context.config.shard.is_first() {
             true => self.settings(context).encode(),
             false => Bytes::new(),
         }
@@ -98,7 +85,6 @@ impl Members {
         if !self.settings.has_unrecorded_options(context)
             || context.is_change_in_flight()
             || self.transfer.is_transferring_leadership()
-            || context.format_level() < FormatLevel::SETTINGS
         {
             return false;
         }

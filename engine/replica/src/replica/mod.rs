@@ -263,9 +263,7 @@ impl Replica {
         let mut effect = match self.context.effects.pop_front()? {
             // Deltas are substituted only now, since their bases were read after this was queued.
             Effect::Send { to, message, after } => {
-                let message =
-                    self.deltas
-                        .with_deltas(&self.context, &self.members.levels, to, message);
+                let message = self.deltas.with_deltas(&self.context, to, message);
                 Effect::Send { to, message, after }
             }
             effect => effect,
@@ -325,7 +323,7 @@ impl Replica {
         let unserved = self
             .clients
             .follower_reads
-            .request_read_index(&mut self.context, &self.members.levels);
+            .request_read_index(&mut self.context);
         self.forward_reads(unserved);
         let effects = self.context.raft.take_effects();
         let mut commits = commits_to_record(&effects, self.context.replayable_commit());
@@ -385,7 +383,6 @@ impl Replica {
             true => self.members.keep_roles(&mut self.context),
             false => self.follow_first_shard(),
         }
-        self.members.levels.tick(&self.context);
         self.members.raise_format_level(&mut self.context);
     }
 

@@ -1,7 +1,7 @@
 //! Adds captured transactions to the batch, and turns the batch into log entries.
 
 use bytes::Bytes;
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+use ringlite_raft::{EntryKind, LogIndex};
 use ringlite_vfs::{Capture, Reach};
 
 use super::Replica;
@@ -11,18 +11,13 @@ use crate::request::RequestId;
 use crate::writes::Records;
 use crate::{DatabaseEffect, DatabaseId, payload};
 
-/// The first format level at which large transactions enter the log in chunks.
-const CHUNKS_LEVEL: FormatLevel = FormatLevel(2);
-
 impl Replica {
     /// Has captures include their bases while entries may have patches.
     ///
     /// A sole voter logs whole pages, because no other member need have an intact base.
     pub(super) fn choose_page_format(&mut self) {
         let context = &mut self.context;
-        let logs_patches = context.serving
-            && context.format_level() >= FormatLevel::CONTENT_DIGESTS
-            && !context.is_sole_voter();
+        let logs_patches = context.serving && !context.is_sole_voter();
         if std::mem::replace(&mut self.logs_patches, logs_patches) != logs_patches {
             let reach = logs_patches.then_some(Reach::RecentlyRead);
             (context.effects).push_back(DatabaseEffect::CaptureBases(reach).into());
@@ -44,10 +39,7 @@ impl Replica {
     }
 
     /// Adds a commit of one database, which the run of `finder` has returned, if any.
-    fn captured(&mut self, database: DatabaseId, mut capture: Capture, finder: Option<RequestId>) {
-        if self.context.format_level() < FormatLevel::WRITE_IDS {
-            capture.notes.clear();
-        }
+    fn captured(&mut self, database: DatabaseId, capture: Capture, finder: Option<RequestId>) {
         let position = capture.commit_point.position;
         // The sessions of a dropped database have ended, and their chunks no longer count.
         let follows_sent = capture.follows_sent && self.databases.catalogue.is_live(database);
@@ -67,7 +59,7 @@ impl Replica {
 
     pub(super) fn propose_batch(&mut self) {
         if self.is_log_ready() && !self.speculation.group.waits() {
-            self.propose_sealed(self.context.format_level() >= CHUNKS_LEVEL);
+            self.propose_sealed(true);
         }
     }
 
@@ -119,7 +111,6 @@ impl Replica {
         self.deltas.request_bases(
             &mut self.context,
             &self.databases.catalogue,
-            &self.members.levels,
             first,
             sealed.page_bytes,
         );

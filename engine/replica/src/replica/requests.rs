@@ -44,7 +44,7 @@ impl Replica {
         let continues_transaction = self.members.transfer.awaits_transactions()
             && self.clients.is_in_transaction(id.session)
             && !self.members.held.has_session(id.session);
-        if self.members.holds_requests(&self.context) && !continues_transaction {
+        if self.members.transfer.is_transferring_leadership() && !continues_transaction {
             return self.members.held.push(id, options, request);
         }
         if !self.context.serving {
@@ -212,7 +212,7 @@ impl Replica {
         if self.clients.resume_session(&mut self.context, &admission) {
             return true;
         }
-        if let Some((id, options, request)) = self.members.release_request(&self.context) {
+        if let Some((id, options, request)) = self.members.release_request() {
             self.handle_request(id, options, request);
             return true;
         }
@@ -223,7 +223,7 @@ impl Replica {
 
     /// Whether [`Replica::resume`] has work to do.
     pub(super) fn can_resume(&self) -> bool {
-        self.members.can_release_request(&self.context)
+        self.members.can_release_request()
             || self.clients.has_resumable(&self.context, &self.admission())
     }
 

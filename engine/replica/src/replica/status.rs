@@ -64,11 +64,6 @@ impl Replica {
         LogPosition {
             term: raft.term,
             committed: raft.commit.max(self.reported_commit),
-            is_recorded: self
-                .writes
-                .start_index()
-                .is_some_and(|at| at <= raft.commit)
-                || self.members.levels.reported() >= FormatLevel::WRITE_IDS,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Allocation of write ids on the node that sends the writes.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite_raft::{LogIndex, Term};
@@ -14,8 +14,6 @@ pub struct LogPosition {
     pub term: Term,
     /// The highest index that is known to be committed, whether or not this node has the entry.
     pub committed: LogIndex,
-    /// Whether the log is known to record write ids.
-    pub is_recorded: bool,
 }
 
 /// The allocator of one shard's write ids. Clones share their state.
@@ -26,7 +24,6 @@ pub struct WriteIds(Arc<Shared>);
 struct Shared {
     term: AtomicU64,
     committed: AtomicU64,
-    is_recorded: AtomicBool,
     next_writer: AtomicU64,
     /// The writers without a write in flight. The most recently used one is reused first, which
     /// keeps the replicated table small.
@@ -46,7 +43,6 @@ impl WriteIds {
         Self(Arc::new(Shared {
             term: AtomicU64::new(0),
             committed: AtomicU64::new(0),
-            is_recorded: AtomicBool::new(false),
             next_writer: AtomicU64::new(seed),
             idle: Mutex::default(),
         }))
@@ -57,17 +53,11 @@ impl WriteIds {
         let shared = &self.0;
         shared.term.store(position.term.0, Ordering::Release);
         (shared.committed).store(position.committed.0, Ordering::Release);
-        (shared.is_recorded).store(position.is_recorded, Ordering::Release);
     }
 
     /// Records that an index is committed.
     pub fn raise_committed(&self, index: LogIndex) {
         self.0.committed.fetch_max(index.0, Ordering::Release);
-    }
-
-    /// Whether this node knows that the cluster records write ids.
-    pub fn is_recorded(&self) -> bool {
-        self.0.is_recorded.load(Ordering::Acquire)
     }
 
     /// Allocates the id of a write.

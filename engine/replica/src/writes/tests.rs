@@ -134,7 +134,6 @@ fn a_retry_keeps_the_lower_bound_of_the_first_attempt() {
         ids.publish(LogPosition {
             term: Term(term),
             committed: LogIndex(committed),
-            is_recorded: true,
         });
         let tag = pending.tag(Attempt::Retry);
         assert_eq!(WriteTag::from_bytes(&tag.to_bytes()), Some(tag));

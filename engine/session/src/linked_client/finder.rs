@@ -125,7 +125,6 @@ impl Shared {
         self.write_ids.publish(LogPosition {
             term: Term(opened.term),
             committed: LogIndex(opened.committed),
-            is_recorded: true,
         });
         *lock(&self.cluster.known) = (opened.members.clone(), opened.address.clone());
         let (cluster, leader) = (Arc::clone(&self.cluster), opened.address.clone());

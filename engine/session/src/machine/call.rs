@@ -67,18 +67,13 @@ pub enum Delivery {
         reply: Result<Reply>,
         /// The session's transaction after it; `None` if the request has not reached the session.
         transaction: Option<TransactionState>,
-        /// Whether the leader understands marked requests. Version 0.3.0 and earlier ones do not.
-        is_guarded: bool,
         /// The rest of the session's state. Version 0.4.0 does not report it.
         report: Option<SessionReport>,
     },
     /// It has not run, and its session is over.
     Unsent,
     /// It may have run, and its session is over.
-    Lost {
-        /// Whether its write id was sent with it.
-        has_id: bool,
-    },
+    Lost,
     /// It has not run, because its session could not be opened.
     OpenFailed(Error),
 }
@@ -89,25 +84,22 @@ impl Delivery {
         Self::Replied {
             reply: Err(error),
             transaction: None,
-            is_guarded: false,
             report: None,
         }
     }
 
-    /// Classifies the reply of a leader that understands write ids.
+    /// Classifies a leader's reply.
     pub fn of_reply(
         reply: Result<Reply>,
         transaction: Option<TransactionState>,
-        is_guarded: bool,
         report: Option<SessionReport>,
     ) -> Self {
         match reply {
-            Err(Error::OutcomeUnknown) => Self::Lost { has_id: true },
+            Err(Error::OutcomeUnknown) => Self::Lost,
             Err(error) if error.ends_session() => Self::Unsent,
             reply => Self::Replied {
                 reply,
                 transaction,
-                is_guarded,
                 report,
             },
         }

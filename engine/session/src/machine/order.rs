@@ -88,13 +88,12 @@ impl CallOrder {
         self.has_begin() && self.ordered.values().any(|entry| entry.is_relied_on)
     }
 
-    /// `is_alone`: it must not be in flight together with an earlier call.
-    pub(super) fn follows(&self, number: u64, is_retry: bool, is_alone: bool) -> Follows {
+    pub(super) fn follows(&self, number: u64, is_retry: bool) -> Follows {
         let begins = self.has_begin() && self.ordered[&number].begins;
         match self.ordered.range(..number).next_back() {
             None if begins && self.unordered_count > 0 => Follows::Unknown,
             None => Follows::Nothing,
-            Some((_, before)) if begins || before.begins || is_alone => Follows::Unknown,
+            Some((_, before)) if begins || before.begins => Follows::Unknown,
             Some((_, before)) if before.is_retry && !is_retry => Follows::Unknown,
             Some((_, before)) => before.sent_to.map_or(Follows::Unknown, Follows::CallTo),
         }

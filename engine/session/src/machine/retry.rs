@@ -76,8 +76,7 @@ impl Retry {
         }
     }
 
-    /// Whether an earlier attempt may have committed. The request must then go only to a node that
-    /// understands write ids.
+    /// Whether an earlier attempt may have committed.
     pub fn is_in_doubt(&self) -> bool {
         self.attempt != Attempt::First
     }
@@ -204,7 +203,7 @@ mod tests {
             assert_eq!(settle(error), Some(Err(Error::OutcomeUnknown)));
         }
         assert_eq!(settle(Error::write_lock_held()), None);
-        let too_many_clients = Error::from_released_text(Some(ffi::SQLITE_BUSY), "full".into());
+        let too_many_clients = Error::of_untyped(ffi::SQLITE_BUSY, "full".into());
         assert_eq!(settle(too_many_clients), None);
         let setup = Failure::of_open(Error::misuse(ffi::SQLITE_CANTOPEN, "cannot ATTACH"));
         let settled = in_doubt().settle::<()>(Err(setup));

@@ -1,10 +1,9 @@
 //! The client's record of a session's settings, from which they are restored on a new connection.
 //!
-//! It is derived from the SQL text, so that it works with leaders of every release.
+//! It is derived from the SQL text, since leaders do not report settings.
 
 use ringlite_replica::rows::Value;
-use ringlite_syntax::statement_text::first_keyword;
-use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use ringlite_syntax::tokens::{tokens, unquoted};
 
 use ringlite_sql::settings::{Setting, Settings};
 
@@ -82,14 +81,6 @@ impl RecordedSettings {
         let in_effect = results.filter(|(_, result)| **result == Value::Integer(1));
         in_effect.for_each(|(setting, _)| self.0.set(*setting));
     }
-}
-
-/// Whether a text is one PRAGMA that switches foreign keys off.
-pub fn only_disables_foreign_keys(sql: &str) -> bool {
-    let mut all = statements(sql);
-    is_one_of(first_keyword(sql), &["PRAGMA"])
-        && all.next() == Some(Parsed::Setting(Setting::FOREIGN_KEYS_OFF))
-        && all.next().is_none()
 }
 
 /// Bounds the columns of a probe.

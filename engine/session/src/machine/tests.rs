@@ -14,8 +14,8 @@ const INSERT: &str = "INSERT INTO t VALUES (1)";
 const OLD: Destination = Destination::Remote(1);
 const NEW: Destination = Destination::Remote(2);
 
-/// The session that a transport has.
-struct Reachable(Destination);
+/// The session that a transport has, and whether it can mark requests.
+struct Reachable(Destination, bool);
 
 impl Environment for Reachable {
     fn session(&mut self, _: &Carryover) -> Option<Destination> {
@@ -25,30 +25,32 @@ impl Environment for Reachable {
     fn now(&self) -> Instant {
         Instant::now()
     }
+
+    fn can_mark(&self) -> bool {
+        self.1
+    }
 }
 
 struct Client {
     machine: ClientMachine,
     reachable: Reachable,
-    is_guarded: bool,
     ids: WriteIds,
     /// That of the next reply.
     report: Option<SessionReport>,
 }
 
 impl Client {
-    fn new(after_loss: AfterLoss, is_guarded: bool) -> Self {
+    fn new(after_loss: AfterLoss) -> Self {
         Self {
             machine: ClientMachine::new(Settings::NONE, after_loss),
-            reachable: Reachable(OLD),
-            is_guarded,
+            reachable: Reachable(OLD, true),
             ids: WriteIds::new(0),
             report: None,
         }
     }
 
-    fn in_transaction(after_loss: AfterLoss, is_guarded: bool) -> Self {
-        let mut client = Self::new(after_loss, is_guarded);
+    fn in_transaction(after_loss: AfterLoss) -> Self {
+        let mut client = Self::new(after_loss);
         client.run("BEGIN", Ok(Reply::Done), Begun).unwrap();
         client
     }
@@ -80,13 +82,13 @@ impl Client {
     }
 
     fn reply(&mut self, call: &mut Call, reply: Result<Reply>, state: State) {
-        let delivery = Delivery::of_reply(reply, Some(state), self.is_guarded, self.report);
+        let delivery = Delivery::of_reply(reply, Some(state), self.report);
         self.machine.delivered(call, self.reachable.0, delivery);
     }
 
     /// The link of a request breaks, and another leader is found.
     fn lose_link(&mut self, call: &mut Call) {
-        (self.machine).delivered(call, OLD, Delivery::Lost { has_id: true });
+        (self.machine).delivered(call, OLD, Delivery::Lost);
         self.reachable.0 = NEW;
     }
 
@@ -111,7 +113,7 @@ impl Client {
 
 #[test]
 fn calls_are_marked_until_the_caller_has_seen_the_loss() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let mut client = Client::in_transaction(AfterLoss::Autocommit);
     let (mut dropped, _) = client.start("RELEASE s");
     client.reply(&mut dropped, Err(Error::interrupted()), State::None);
     client.machine.abandon(&mut dropped);
@@ -124,7 +126,7 @@ fn calls_are_marked_until_the_caller_has_seen_the_loss() {
 
 #[test]
 fn a_loss_cancels_the_unsent_calls_up_to_the_callers_commit() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let mut client = Client::in_transaction(AfterLoss::Autocommit);
     let (mut first, _) = client.start(INSERT);
     let [mut second, mut commit, mut after] = [INSERT, "COMMIT", INSERT].map(|it| client.issue(it));
     client.lose_link(&mut first);
@@ -134,24 +136,30 @@ fn a_loss_cancels_the_unsent_calls_up_to_the_callers_commit() {
     assert_eq!(client.send(&mut after).to, NEW);
 }
 
+/// A transport without marks has discarded a query, whose reply may have reported a loss.
+fn after_a_discarded_query() -> Client {
+    let mut client = Client::in_transaction(AfterLoss::Autocommit);
+    client.reachable.1 = false;
+    let mut end = Call::new(&Work::Interrupt, false);
+    client.machine.issue(&mut end);
+    client.send(&mut end);
+    client.reply(&mut end, Ok(Reply::Done), State::None);
+    client.result(&mut end).unwrap();
+    client
+}
+
 #[test]
-fn an_older_leader_gets_one_call_at_a_time_and_a_check_after_a_dropped_one() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, false);
-    let (mut dropped, dispatch) = client.start(INSERT);
-    let mut next = client.issue(INSERT);
-    assert!(!dispatch.is_marked && client.waits(&mut next));
-    client.machine.abandon(&mut dropped);
-    assert_eq!(client.machine.take_woken(), [next.number()]);
-    assert!(client.send(&mut next).instead.is_some());
+fn without_marks_a_check_follows_a_reply_that_the_caller_has_not_seen() {
+    let mut client = after_a_discarded_query();
+    let (mut next, dispatch) = client.start(INSERT);
+    assert!(dispatch.instead.is_some());
     client.reply(&mut next, Ok(Reply::Done), State::None);
     assert_eq!(client.result(&mut next), Err(Error::rolled_back_earlier()));
 }
 
 #[test]
 fn a_rejected_check_is_not_passed() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, false);
-    let (mut dropped, _) = client.start(INSERT);
-    client.machine.abandon(&mut dropped);
+    let mut client = after_a_discarded_query();
     let result = client.run(INSERT, Err(Error::write_lock_held()), Open);
     assert_eq!(result, Err(Error::write_lock_held()));
     assert!(client.start(INSERT).1.instead.is_some());
@@ -159,7 +167,7 @@ fn a_rejected_check_is_not_passed() {
 
 #[test]
 fn a_rejected_retry_does_not_run_after_the_call_that_has_followed_it() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut client = Client::new(AfterLoss::Autocommit);
     let mut calls = [(); 2].map(|()| {
         let retry = Retry::new(LEADER_TIMEOUT, WriteId::Automatic);
         let mut call = Call::new(&Work::execute(INSERT, Vec::new()), true).with_retry(retry);
@@ -181,7 +189,7 @@ fn a_rejected_retry_does_not_run_after_the_call_that_has_followed_it() {
 
 #[test]
 fn a_lost_commit_is_looked_up_and_its_statements_are_not_denied() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let mut client = Client::in_transaction(AfterLoss::Autocommit);
     let [(mut insert, _), (mut commit, _)] = [INSERT, "COMMIT"].map(|sql| client.start(sql));
     client.lose_link(&mut insert);
     client.lose_link(&mut commit);
@@ -194,7 +202,7 @@ fn a_lost_commit_is_looked_up_and_its_statements_are_not_denied() {
 
 #[test]
 fn calls_fail_up_to_the_rollback_if_the_front_end_asks_for_that() {
-    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd, true);
+    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd);
     (client.run(INSERT, Err(Error::interrupted()), Open)).unwrap_err();
     (client.run(INSERT, Err(Error::interrupted()), State::None)).unwrap_err();
     let [mut insert, mut rollback] = [INSERT, "rollback;"].map(|sql| client.issue(sql));
@@ -205,7 +213,7 @@ fn calls_fail_up_to_the_rollback_if_the_front_end_asks_for_that() {
 
 #[test]
 fn a_call_follows_its_predecessor_to_a_new_leader() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut client = Client::new(AfterLoss::Autocommit);
     let (mut first, _) = client.start(INSERT);
     client.reachable.0 = NEW;
     let mut second = client.issue(INSERT);
@@ -220,7 +228,7 @@ fn a_call_follows_its_predecessor_to_a_new_leader() {
 
 #[test]
 fn a_begin_is_in_flight_alone() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut client = Client::new(AfterLoss::Autocommit);
     let (mut before, _) = client.start(INSERT);
     let [mut begin, mut after] = ["BEGIN", INSERT].map(|sql| client.issue(sql));
     assert!(client.waits(&mut begin));
@@ -236,7 +244,7 @@ fn a_begin_is_in_flight_alone() {
 
 #[test]
 fn the_failure_of_a_blocking_begin_does_not_concern_other_threads() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut client = Client::new(AfterLoss::Autocommit);
     let mut begin = Call::new(&Work::execute("BEGIN IMMEDIATE", Vec::new()), false);
     client.machine.issue(&mut begin);
     client.send(&mut begin);
@@ -250,22 +258,22 @@ fn the_failure_of_a_blocking_begin_does_not_concern_other_threads() {
 
 #[test]
 fn the_end_of_a_dropped_query_does_not_count_as_seeing_a_loss() {
-    let ended = Delivery::of_reply(Ok(Reply::Done), Some(State::None), true, None);
+    let ended = Delivery::of_reply(Ok(Reply::Done), Some(State::None), None);
     for delivery in [ended, Delivery::Unsent] {
-        let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+        let mut client = Client::in_transaction(AfterLoss::Autocommit);
         let mut end = Call::new(&Work::Interrupt, false);
         client.machine.issue(&mut end);
         client.send(&mut end);
         client.machine.delivered(&mut end, OLD, delivery);
         drop(client.result(&mut end));
         let (_, dispatch) = client.start(INSERT);
-        assert!(dispatch.is_marked && dispatch.to == OLD);
+        assert!(dispatch.is_marked && dispatch.to == OLD && dispatch.instead.is_none());
     }
 }
 
 #[test]
 fn a_call_that_is_rejected_behind_a_commit_says_nothing_about_it() {
-    let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+    let mut client = Client::in_transaction(AfterLoss::Autocommit);
     let _commit = client.start("COMMIT");
     (client.run(INSERT, Err(Error::write_lock_held()), Open)).unwrap_err();
     assert!(client.start(INSERT).1.may_commit);
@@ -274,7 +282,7 @@ fn a_call_that_is_rejected_behind_a_commit_says_nothing_about_it() {
 #[test]
 fn an_interrupted_write_is_not_run_again() {
     for (sql, is_looked_up) in [(INSERT, true), ("DELETE FROM a; DELETE FROM b", false)] {
-        let mut client = Client::new(AfterLoss::Autocommit, true);
+        let mut client = Client::new(AfterLoss::Autocommit);
         let (mut call, _) = client.start(sql);
         client.machine.interrupt();
         client.lose_link(&mut call);
@@ -294,9 +302,11 @@ fn an_interrupted_write_is_not_run_again() {
 
 #[test]
 fn no_later_error_denies_a_commit_whose_outcome_is_unknown() {
-    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd, false);
-    let (mut release, _) = client.start("RELEASE s");
-    (client.machine).delivered(&mut release, OLD, Delivery::Lost { has_id: false });
+    let mut client = Client::in_transaction(AfterLoss::FailUntilEnd);
+    let without_id = Retry::new(LEADER_TIMEOUT, WriteId::None);
+    let mut release = client.issue("RELEASE s").with_retry(without_id);
+    client.send(&mut release);
+    (client.machine).delivered(&mut release, OLD, Delivery::Lost);
     assert_eq!(client.result(&mut release), Err(Error::OutcomeUnknown));
     let mut undo = client.issue("ROLLBACK TO s");
     assert_eq!(client.result(&mut undo), Err(Error::OutcomeUnknown));
@@ -304,7 +314,7 @@ fn no_later_error_denies_a_commit_whose_outcome_is_unknown() {
 
 #[test]
 fn the_pragmas_of_a_script_whose_reply_was_recorded_are_replayed() {
-    let mut client = Client::new(AfterLoss::Autocommit, true);
+    let mut client = Client::new(AfterLoss::Autocommit);
     let (mut call, _) = client.start("PRAGMA recursive_triggers = ON; DELETE FROM t");
     client.lose_link(&mut call);
     client.send(&mut call);

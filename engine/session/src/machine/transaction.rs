@@ -120,10 +120,7 @@ pub(super) enum View {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transaction {
     pub(super) session: Destination,
-    /// Whether its leader rejects marked requests after a loss. An older leader reports a loss
-    /// only once, so it gets one request at a time.
-    is_guarded: bool,
-    /// Whether that one report may have gone to a request whose reply the caller has not seen.
+    /// Whether a loss may have been reported in a reply that the caller has not seen.
     needs_check: bool,
     /// The last `COMMIT` or `ROLLBACK` that was sent, until a reply shows that it has failed.
     ended_by: Option<u64>,
@@ -135,25 +132,19 @@ pub(super) struct Transaction {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Member {
     pub(super) session: Destination,
-    pub(super) is_guarded: bool,
     pub(super) needs_check: bool,
     /// Whether an earlier call may commit the transaction, so that this one autocommits.
     pub(super) may_follow_commit: bool,
 }
 
 impl Transaction {
-    pub(super) fn new(session: Destination, is_guarded: bool) -> Self {
+    pub(super) fn new(session: Destination) -> Self {
         Self {
             session,
-            is_guarded,
             needs_check: false,
             ended_by: None,
             released_by: None,
         }
-    }
-
-    pub(super) fn guarded(self) -> Self {
-        Self::new(self.session, true)
     }
 }
 
@@ -179,7 +170,6 @@ impl View {
     pub(super) fn member(&self) -> Option<Member> {
         self.open().map(|open| Member {
             session: open.session,
-            is_guarded: open.is_guarded,
             needs_check: open.needs_check,
             may_follow_commit: open.released_by.is_some(),
         })
@@ -213,7 +203,7 @@ impl View {
 
     pub(super) fn require_check(&mut self) {
         if let Self::Open(open) = self {
-            open.needs_check = !open.is_guarded;
+            open.needs_check = true;
         }
     }
 

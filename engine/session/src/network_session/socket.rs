@@ -13,7 +13,7 @@ use ringlite_sql::is_cancelled;
 
 use super::target::{Target, connect_error};
 use crate::machine::{Attempted, Failure};
-use crate::wire_session::{PooledConnection, WireSession};
+use crate::wire_session::{WireConnection, WireSession};
 
 /// How often a waiting thread polls for cancellation.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -63,12 +63,12 @@ impl ProcessIds {
 }
 
 pub(super) struct Socket {
-    pub(super) connection: PooledConnection,
+    pub(super) connection: WireConnection,
     pub(super) wire: WireSession,
     /// They stay with an idle connection, so that short sessions do not fill the table of writes.
     pub(super) write_ids: ProcessIds,
-    /// What its write ids need to know of the log. `None` if the leader takes none.
-    pub(super) log: Option<LogPosition>,
+    /// What its write ids need to know of the log.
+    pub(super) log: LogPosition,
     /// Whether the session may differ from a new one.
     pub(super) has_state: bool,
     /// Whether `changes()` and `last_insert_rowid()` may differ from 0.
@@ -99,7 +99,7 @@ impl Socket {
         let interrupter = client.interrupter();
         own.set(Some(&interrupter));
         Ok(Self {
-            connection: PooledConnection {
+            connection: WireConnection {
                 client,
                 interrupter,
             },

@@ -90,9 +90,7 @@ impl OverSocket {
         restored.map_err(|error| open_failure(client, error))?;
         self.write_ids.take_if(|ids| ids.is_inherited());
         socket.write_ids = self.write_ids.get_or_insert(socket.write_ids).clone();
-        if let Some(log) = socket.log {
-            socket.write_ids.ids.publish(log);
-        }
+        socket.write_ids.ids.publish(socket.log);
         self.interrupter.set(Some(&socket.connection.interrupter));
         self.generation += 1;
         self.socket = Some(socket);
@@ -123,20 +121,16 @@ impl OverSocket {
             self.disconnect();
             return inherited_transaction();
         }
-        let tag = request.tag.filter(|_| socket.log.is_some());
-        if tag.is_none() && request.tag.is_some_and(|tag| tag.is_retry()) {
-            return Delivery::rejected(Error::OutcomeUnknown);
-        }
         socket.has_counts |= !is_single_select(sql_of(request.work));
-        let note = |trailer: Option<Trailer>, _| {
+        let note = |trailer: Option<Trailer>| {
             socket.has_state = trailer.is_none_or(|trailer| trailer.has_state);
-            self.position = trailer.map(|trailer| trailer.position).or(self.position);
-            if let Some((log, trailer)) = socket.log.as_mut().zip(trailer) {
-                log.committed = LogIndex(trailer.position.index());
-                socket.write_ids.ids.raise_committed(log.committed);
+            if let Some(trailer) = trailer {
+                self.position = Some(trailer.position);
+                socket.log.committed = LogIndex(trailer.position.index());
+                socket.write_ids.ids.raise_committed(socket.log.committed);
             }
         };
-        let delivery = (socket.wire).run(&mut socket.connection, (request.work, tag), note);
+        let delivery = (socket.wire).run(&mut socket.connection, (request.work, request.tag), note);
         let is_gone = matches!(
             delivery,
             Delivery::Replied {
@@ -176,12 +170,15 @@ impl Environment for OverSocket {
     fn now(&self) -> Instant {
         Instant::now()
     }
+
+    fn can_mark(&self) -> bool {
+        false
+    }
 }
 
 impl Transport for OverSocket {
     fn write_ids(&self) -> Option<&WriteIds> {
-        let socket = self.socket.as_ref()?;
-        socket.log.map(|_| &socket.write_ids.ids)
+        Some(&self.socket.as_ref()?.write_ids.ids)
     }
 
     async fn connect(&mut self, carryover: &Carryover) -> Attempted<()> {

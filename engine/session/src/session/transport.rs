@@ -88,7 +88,7 @@ impl Transport for ViaNode<'_> {
             _ if self.session.shard().leadership().is_stopped() => {
                 Delivery::rejected(Error::Stopped)
             }
-            Destination::Remote(_) => self.session.remote.send(request, self.mode).await,
+            Destination::Remote(_) => self.session.remote.send(request).await,
         }
     }
 
@@ -169,7 +169,7 @@ impl Session {
         let delivery = match reply {
             // This node will not find another leader.
             Err(error @ (Error::Stopped | Error::Removed)) => Delivery::rejected(error),
-            reply => Delivery::of_reply(reply, Some(transaction), true, report),
+            reply => Delivery::of_reply(reply, Some(transaction), report),
         };
         if !matches!(delivery, Delivery::Replied { .. }) {
             self.forget_local(dispatch.to, dispatch.in_transaction);
@@ -212,5 +212,64 @@ impl Drop for AbandonGuard<'_> {
                 false => ShardCommand::Abandoned(self.request),
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::sync::Arc;
+
+    use futures_lite::future::poll_once;
+    use ringlite_node::shard::handles::ShardHandle;
+    use ringlite_node::shard::readers::Readers;
+    use ringlite_raft::NodeId;
+    use ringlite_replica::NodeAddress;
+    use ringlite_runtime::machine::cores::WorkerCores;
+    use ringlite_runtime::{executor, transport};
+    use ringlite_sql::settings::Settings;
+
+    use super::*;
+    use crate::machine::Dispatch;
+
+    /// A follower's shard, whose link runs on this executor.
+    fn follower_of(leader: &TcpListener) -> Arc<ShardClient> {
+        let cores = WorkerCores::excluding(None, &[0]);
+        let readers = Readers::new(Default::default(), Duration::ZERO, cores.clone());
+        readers.leadership().set_leader(Some(NodeAddress {
+            id: NodeId(1),
+            address: leader.local_addr().unwrap().to_string(),
+        }));
+        let (commands, _) = executor::channel();
+        let handle = ShardHandle::new(commands, Arc::new(readers), 0, 0);
+        let transport = transport::Transport::default();
+        handle.link.start(NodeId(2), 0, transport.clone());
+        Arc::new(ShardClient::new(handle, transport, cores, Arc::default()))
+    }
+
+    /// It would overtake the earlier calls, which have yet to be sent again.
+    #[test]
+    fn a_call_is_not_sent_to_a_session_that_has_replaced_its_destination() {
+        let thread = executor::spawn_thread_for_test(|| async {
+            let leader = TcpListener::bind("127.0.0.1:0").unwrap();
+            let session = Session::lazy(&follower_of(&leader), "app");
+            let mut node = ViaNode {
+                session: &session,
+                mode: Mode::Async,
+            };
+            let current = node.session(&Carryover::of(Settings::NONE));
+            assert_eq!(current, Some(Destination::Remote(1)));
+            let work = Work::query("SELECT 1", Vec::new());
+            for to in [Destination::Remote(0), Destination::Local(0)] {
+                let dispatch = Dispatch::outside_transaction(to, None);
+                let sent = node.send(Outgoing {
+                    dispatch: &dispatch,
+                    work: &work,
+                    tag: None,
+                });
+                assert!(matches!(poll_once(sent).await, Some(Delivery::Unsent)));
+            }
+        });
+        thread.join().unwrap();
     }
 }

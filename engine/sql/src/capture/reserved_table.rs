@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_raft::FormatLevel;
 use ringlite_replica::{DatabaseId, Error, Result, rows::Value};
 use rusqlite::ffi;
 
@@ -135,16 +134,15 @@ impl Table {
         ))
     }
 
-    /// Runs that statement. `None` while a leader of an older version could add untagged batches.
-    fn newest_epoch(&self, select: &mut Statement, now: &Now) -> Result<Option<Epoch>> {
+    /// Runs that statement.
+    fn newest_epoch(select: &mut Statement, now: &Now) -> Result<Epoch> {
         let row = select.step().and_then(|step| match step {
             Step::Row => select.row().map(|(row, _)| Some(row)),
             Step::Done => Ok(None),
         });
         let reset = select.reset();
         let stored = row?.map(|row| Epoch::of_row(&row)).transpose()?;
-        let has_level = self.environment.format_level() >= FormatLevel::UNATTENDED;
-        reset.map(|()| stored.or_else(|| has_level.then(|| Epoch::untagged(now))))
+        reset.map(|()| stored.unwrap_or_else(|| Epoch::untagged(now)))
     }
 
     /// Begins the epoch after the newest one.
@@ -170,12 +168,12 @@ impl Table {
         configuration: &Configuration,
     ) -> Result<()> {
         let (now, last_ms) = (self.now(configuration), self.newest(internal)?.time_ms);
-        let epoch = self.newest_epoch(&mut self.prepare_newest_epoch(internal)?, &now)?;
+        let epoch = Self::newest_epoch(&mut self.prepare_newest_epoch(internal)?, &now)?;
         let retention = Retention {
             internal,
             table: self,
             configuration,
-            clock_ms: epoch.map_or(now.wall_ms, |epoch| epoch.clock_ms(&now, last_ms)),
+            clock_ms: epoch.clock_ms(&now, last_ms),
         };
         retention.prune_all()
     }
@@ -229,10 +227,8 @@ impl Appender {
         (internal, table): (&InternalStatements, &Table),
     ) -> Result<()> {
         let now = table.now(configuration);
-        let epoch = match table.newest_epoch(&mut self.newest_epoch, &now)? {
-            Some(newest) if !newest.continues(&now) => {
-                Some(table.begin_epoch(internal, &newest, &now)?)
-            }
+        let epoch = match Table::newest_epoch(&mut self.newest_epoch, &now)? {
+            newest if !newest.continues(&now) => table.begin_epoch(internal, &newest, &now)?,
             newest => newest,
         };
         let (first, last) = self.insert(log, now.wall_ms, internal)?;
@@ -248,7 +244,7 @@ impl Appender {
             internal,
             table,
             configuration,
-            clock_ms: epoch.map_or(now.wall_ms, |epoch| epoch.clock_ms(&now, now.wall_ms)),
+            clock_ms: epoch.clock_ms(&now, now.wall_ms),
         };
         retention.prune(&Limits {
             kept: first,

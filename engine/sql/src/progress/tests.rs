@@ -9,8 +9,11 @@ const COUNTS: Executed = Executed {
 };
 
 fn columns() -> Arc<[Column]> {
-    let (name, kind) = ("a".into(), ColumnKind::Boolean);
-    [Column { name, kind }].into()
+    Arc::new([Column {
+        name: "a".into(),
+        kind: ColumnKind::Boolean,
+        declared_type: None,
+    }])
 }
 
 fn inserted(last_insert_rowid: i64, changes: u64) -> StatementResult {
@@ -36,6 +39,25 @@ fn replayed(results: &Results) -> (usize, Results) {
         Some((COUNTS, Progress::Batch(results))) => (bytes.len(), results),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn a_declared_type_is_stored_at_the_end_of_its_name() {
+    let result = RowBatch {
+        columns: Arc::new([Column {
+            declared_type: Some("B".into()),
+            ..columns()[0].clone()
+        }]),
+        rows: Vec::new(),
+        complete: true,
+    };
+    let bytes = [17, 6, 1, 26, b'a', 0x1f, b'B', 0, 5];
+    assert_eq!(rows(COUNTS, &result), bytes);
+    let Some((_, Progress::Rows(stored))) = decode(&bytes, 0) else {
+        panic!("it has no rows");
+    };
+    let columns = ringlite_replica::rows::split_declared_types(&stored.columns);
+    assert_eq!(columns, result.columns);
 }
 
 /// A change of these bytes is a new format.

@@ -6,7 +6,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_raft::FormatLevel;
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
@@ -240,14 +239,6 @@ fn check_capture_is_possible(connection: &SessionConnection) -> Result<()> {
     if has_object(connection, "main", TRANSACTION_TABLE)? {
         return Err(rejected(format!(
             "capturing changes needs the name {TRANSACTION_TABLE}"
-        )));
-    }
-    // An older leader would write without capturing.
-    if connection.environment().format_level() < FormatLevel::CHANGE_CAPTURE {
-        return Err(rejected(format!(
-            "capturing changes needs format level {}: first run all members with this version, \
-             and without --format-level-max",
-            FormatLevel::CHANGE_CAPTURE
         )));
     }
     Ok(())

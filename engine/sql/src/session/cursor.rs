@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringlite_replica::Error;
 use ringlite_replica::request::RowLimit;
-use ringlite_replica::rows::{Column, RowBatch, Value, append_declared_types};
+use ringlite_replica::rows::{Column, RowBatch, Value};
 
 use super::connection::SessionConnection;
 use super::read_validation::{ReadValidation, RecordedRead};
@@ -60,7 +60,12 @@ impl Cursor {
     ) -> Self {
         let mut columns = ready.statement.columns();
         if declares_types {
-            columns = append_declared_types(&columns, &ready.statement.declared_types());
+            let typed = |(column, declared): (&Column, String)| Column {
+                declared_type: Some(declared),
+                ..column.clone()
+            };
+            let types = ready.statement.declared_types();
+            columns = columns.iter().zip(types).map(typed).collect();
         }
         Self {
             columns,

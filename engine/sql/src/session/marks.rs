@@ -5,7 +5,6 @@
 //! setting that ends a Hrana request is also stored in the database, for its user, until that user
 //! resets it. It applies only to DROP TABLE and ALTER TABLE.
 
-use ringlite_raft::FormatLevel;
 use ringlite_replica::Error;
 use ringlite_runtime::leader_clock::Timestamp;
 use ringlite_syntax::literal::quoted;
@@ -125,32 +124,11 @@ impl<'a> Marks<'a> {
         {
             return Ok(None);
         }
-        // An older leader would ignore the mark.
-        if environment.format_level() < FormatLevel::UNATTENDED {
-            return self.reject_if_rows_depend_on(setting).map(|()| None);
-        }
         let now = environment.now();
         Ok(Some(format!(
             "REPLACE INTO main.{TABLE} VALUES ({key}, {}, {}, {})",
             now.unix_ms, now.period, now.period_ms
         )))
-    }
-
-    fn reject_if_rows_depend_on(&self, setting: Setting) -> Result<(), Error> {
-        let actions = "SELECT count(*) FROM main.sqlite_schema AS t, \
-            pragma_foreign_key_list(t.name, 'main') \
-            WHERE t.rootpage > 0 AND on_delete NOT IN ('NO ACTION', 'RESTRICT')";
-        if self.connection.internal().number(actions)? == 0 {
-            return Ok(());
-        }
-        let what = format!(
-            "PRAGMA {} would not apply to statements in other streams, which could then delete \
-             child rows: send it in one request with them, or reach format level {} by running all \
-             members with this version, and without --format-level-max",
-            setting.name(),
-            FormatLevel::UNATTENDED
-        );
-        Err(Error::misuse(ffi::SQLITE_ERROR, what))
     }
 }
 

@@ -1,11 +1,11 @@
 //! Tagged writes in a session: recording their progress at each commit, and resuming from it.
 
-use ringlite_raft::FormatLevel;
 use ringlite_replica::{
     request::{
         Batch, Executed, Nanoseconds, Outcome, RecordedWork, Reply, RowLimit, SessionCounts,
         Source, StatementResult, Work,
     },
+    rows::split_declared_types,
     writes::WriteId,
 };
 
@@ -42,17 +42,12 @@ pub(super) struct Recording {
 
 impl Recording {
     /// Makes the next run this write. Returns its work.
-    pub(super) fn set_write(
-        &mut self,
-        connection: &SessionConnection,
-        access: Option<&Access>,
-        recorded: RecordedWork,
-    ) -> Work {
+    pub(super) fn set_write(&mut self, access: Option<&Access>, recorded: RecordedWork) -> Work {
         self.has_used_session_state = recorded.has_changed_session;
         self.write = Some(TaggedWrite {
             id: recorded.id,
             earlier: recorded.progress,
-            user: user_to_record(connection, access, recorded.id),
+            user: user_to_record(access, recorded.id),
             answers: BatchEncoder::default(),
         });
         recorded.work
@@ -69,6 +64,7 @@ impl Recording {
         &mut self,
         connection: &SessionConnection,
         access: Option<&Access>,
+        declares_types: bool,
         work: &mut Work,
     ) -> Option<Outcome> {
         let id = self.write.as_ref().map(|write| write.id);
@@ -107,7 +103,12 @@ impl Recording {
         });
         Some(match progress {
             Progress::Executed => Outcome::Reply(Reply::Executed(counts)),
-            Progress::Rows(rows) => Outcome::Reply(Reply::Rows(rows)),
+            Progress::Rows(mut rows) => {
+                if declares_types {
+                    rows.columns = split_declared_types(&rows.columns);
+                }
+                Outcome::Reply(Reply::Rows(rows))
+            }
             Progress::Failed(error) => Outcome::Failed(error),
             Progress::Batch(answers) => Outcome::Reply(batch_reply(connection, answers)),
             unfinished => return resume(work, unfinished).map_or(unknown, |()| None),
@@ -221,13 +222,8 @@ pub(super) fn batch_reply(
 }
 
 /// The user to store with a key. The key's hash covers only the name, which can be reused.
-fn user_to_record(
-    connection: &SessionConnection,
-    access: Option<&Access>,
-    id: WriteId,
-) -> Option<i64> {
-    let user = access.filter(|_| id.is_key())?.user_id()?;
-    (connection.environment().format_level() >= FormatLevel::UNATTENDED).then_some(user)
+fn user_to_record(access: Option<&Access>, id: WriteId) -> Option<i64> {
+    access.filter(|_| id.is_key())?.user_id()
 }
 
 fn record_unfinished(

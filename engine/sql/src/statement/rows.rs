@@ -35,6 +35,7 @@ impl Statement {
                     kind: ColumnKind::of_declared_type(
                         text_at(ffi::sqlite3_column_decltype(self.raw, column)).as_deref(),
                     ),
+                    declared_type: None,
                 })
                 .collect()
         }
@@ -53,6 +54,7 @@ impl Statement {
             Column {
                 name,
                 kind: column.kind,
+                declared_type: None,
             }
         });
         named.collect()

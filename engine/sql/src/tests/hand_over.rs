@@ -340,7 +340,6 @@ fn a_trigger_reads_the_changes_of_its_own_session() {
 #[test]
 fn a_captured_write_next_to_a_full_text_index_counts_its_own_rows() {
     let (_directory, mut sql) = two_sessions();
-    sql.set_format_level(ringlite_raft::FormatLevel::CHANGE_CAPTURE);
     let schema = "CREATE VIRTUAL TABLE words USING fts5(a);
         CREATE TRIGGER indexes AFTER INSERT ON t BEGIN INSERT INTO words VALUES (new.a); END;
         PRAGMA capture_changes = t";
@@ -352,7 +351,6 @@ fn a_captured_write_next_to_a_full_text_index_counts_its_own_rows() {
 #[test]
 fn captured_writes_commit_after_query_only_was_switched_on() {
     let (_directory, mut sql) = two_sessions();
-    sql.set_format_level(ringlite_raft::FormatLevel::CHANGE_CAPTURE);
     write_as(&mut sql, SESSION, "PRAGMA capture_changes = t");
     let script = "BEGIN; INSERT INTO t (a) VALUES (1); PRAGMA query_only = ON; COMMIT";
     write_as(&mut sql, SESSION, script);

@@ -3,7 +3,7 @@
 use ringlite_raft::{Entry, EntryKind};
 use rusqlite::ffi;
 
-use super::test_node::{TestNode, WorkerStop, sql_request};
+use super::test_node::{TestNode, WorkerStop, next_leader_begins, receive, sql_request};
 use super::{INSERT, WHOLE, is_not_leader};
 use ringlite_replica::payload::{Section, decode};
 use ringlite_replica::request::{Admin, Reply, Request, RequestId, RowLimit, SessionId};
@@ -101,7 +101,8 @@ fn drop_database(node: &mut TestNode, name: &str) -> RequestId {
 /// The entries with pages, and how many databases each changes.
 fn page_entries(node: &TestNode) -> Vec<(Entry, usize)> {
     let entries = node.appends.iter().flat_map(|append| &append.entries);
-    let entries = entries.filter(|entry| entry.kind != EntryKind::Noop);
+    let entries =
+        entries.filter(|entry| [EntryKind::Data, EntryKind::DataPart].contains(&entry.kind));
     let changed = entries.map(|entry| {
         let sections = decode(&entry.payload).unwrap();
         let pages = sections.iter().filter(|at| matches!(at, Section::Pages(_)));
@@ -126,7 +127,7 @@ fn a_transaction_over_two_databases_is_one_entry() {
 }
 
 #[test]
-fn a_large_transaction_over_two_databases_is_one_run_and_is_lost_atomically() {
+fn a_large_transaction_over_two_databases_is_one_run_and_takes_effect_atomically() {
     let (mut node, session) = leading(|config| config.part_bytes = 5_000);
     let fill = |schema: &str| {
         format!(
@@ -151,6 +152,10 @@ fn a_large_transaction_over_two_databases_is_one_run_and_is_lost_atomically() {
     node.handle_inputs([deposed]);
     assert!(matches!(node.reply(id), Err(Error::OutcomeUnknown)));
     assert_eq!(counts(&mut node), (0, 0));
+    // The next leader commits the rest, so the run is applied from its first part.
+    let last = node.last();
+    node.handle_inputs([receive(3, next_leader_begins(last, last.next()))]);
+    assert_eq!(counts(&mut node), (20, 20));
 }
 
 #[test]

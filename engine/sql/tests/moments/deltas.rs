@@ -18,18 +18,17 @@ pub(super) struct Pair {
 
 impl Pair {
     /// The follower has the table `t` with some pages, and has not seen a delta yet.
-    fn new(follower_level: FormatLevel) -> Self {
-        Self::with_follower(follower_level, |_| {})
+    fn new() -> Self {
+        Self::with_follower(|_| {})
     }
 
-    pub(super) fn with_follower(
-        follower_level: FormatLevel,
-        change: impl FnOnce(&mut Config),
-    ) -> Self {
-        let (leader, session) = TestNode::leading(|config| {
+    pub(super) fn with_follower(change: impl FnOnce(&mut Config)) -> Self {
+        let mut leader = TestNode::new(|config| {
             config.batches_in_flight_max = 8;
             config.part_bytes = 20_000;
         });
+        leader.handle_inputs([Input::FastLinks([NodeId(3)].into())]);
+        let (leader, session) = leader.lead();
         let follower = TestNode::new(|config| {
             config.raft.id = NodeId(3);
             change(config);
@@ -45,21 +44,10 @@ impl Pair {
         );
         pair.commit();
         pair.exchange();
-        let levels = [(2, FormatLevel::NEWEST), (3, follower_level)];
-        pair.leader
-            .handle_inputs(levels.map(|(peer, format_level_max)| Input::PeerConnected {
-                peer: NodeId(peer),
-                format_level_max,
-            }));
-        // The level rises, the leader requests the digest, and then it logs it.
-        for _ in 0..4 {
-            pair.leader.wait(2);
-            pair.commit();
-            pair.exchange();
-        }
         pair.leader.wait(2);
         pair.exchange();
         assert_eq!(pair.follower.replica().status().applied, pair.leader.last());
+        pair.leader.handle_inputs([Input::FastLinks([].into())]);
         pair
     }
 
@@ -121,7 +109,7 @@ impl Pair {
 
 #[test]
 fn a_base_may_be_neither_committed_nor_applied() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.update(5);
     assert_eq!(pair.exchange(), 0);
     pair.assert_caught_up(5, 0, 0);
@@ -129,7 +117,7 @@ fn a_base_may_be_neither_committed_nor_applied() {
 
 #[test]
 fn the_chunks_of_a_large_transaction_travel_as_deltas_and_serve_as_bases() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     let before = pair.leader.last();
     for _ in 0..2 {
         pair.write("UPDATE t SET data = hex(randomblob(2)) || substr(data, 5)");
@@ -145,7 +133,7 @@ fn the_chunks_of_a_large_transaction_travel_as_deltas_and_serve_as_bases() {
 
 #[test]
 fn a_corrupt_base_costs_one_resend_with_appends_in_flight() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.update(5);
     pair.follower.base_fault = Some(BaseFault::Corrupt);
     for message in pair.leader.take_sent_to(3) {
@@ -169,7 +157,7 @@ fn a_corrupt_base_costs_one_resend_with_appends_in_flight() {
 
 #[test]
 fn heartbeats_pass_while_a_cold_base_is_read() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.follower.base_fault = Some(BaseFault::Cold);
     pair.update(3);
     pair.leader.wait(2);
@@ -186,7 +174,7 @@ fn heartbeats_pass_while_a_cold_base_is_read() {
 
 #[test]
 fn deltas_pause_while_the_link_is_faster_than_the_disk() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     for _ in 0..2 {
         pair.follower.base_fault = Some(BaseFault::Cold);
         pair.update(1);
@@ -207,7 +195,7 @@ fn deltas_pause_while_the_link_is_faster_than_the_disk() {
 
 #[test]
 fn a_read_that_hangs_times_out() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.follower.base_fault = Some(BaseFault::Cold);
     pair.update(1);
     while pair.follower.last() < pair.leader.last() {
@@ -222,7 +210,7 @@ fn a_read_that_hangs_times_out() {
 
 #[test]
 fn a_waiting_append_does_not_revive_a_lost_leader() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.follower.base_fault = Some(BaseFault::Cold);
     pair.update(1);
     pair.exchange();
@@ -234,7 +222,7 @@ fn a_waiting_append_does_not_revive_a_lost_leader() {
 
 #[test]
 fn a_long_backlog_is_expanded_in_several_iterations() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     for _ in 0..600 {
         pair.update(1);
         pair.commit();
@@ -248,7 +236,7 @@ fn a_long_backlog_is_expanded_in_several_iterations() {
 
 #[test]
 fn a_database_whose_creation_is_not_applied_needs_no_resend() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     pair.session = pair.leader.open_database(2, "other");
     pair.write("CREATE TABLE t (id INTEGER PRIMARY KEY, data TEXT)");
     pair.write("INSERT INTO t VALUES (7, hex(randomblob(200)))");
@@ -261,7 +249,7 @@ fn a_database_whose_creation_is_not_applied_needs_no_resend() {
 
 #[test]
 fn a_member_that_was_offline_catches_up_with_deltas() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     let peer = NodeId(3);
     pair.leader.handle_inputs([Input::PeerLost { peer }]);
     for _ in 0..20 {
@@ -280,16 +268,8 @@ fn a_member_that_was_offline_catches_up_with_deltas() {
 }
 
 #[test]
-fn an_older_member_gets_whole_pages() {
-    let mut pair = Pair::new(FormatLevel::SETTINGS);
-    pair.update(3);
-    assert_eq!(pair.exchange(), 3);
-    pair.assert_caught_up(0, 0, 0);
-}
-
-#[test]
 fn a_write_record_adds_a_few_bytes_to_a_delta() {
-    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let mut pair = Pair::new();
     let ids = WriteIds::new(1);
     ids.publish(pair.leader.replica().log_position());
     let sent_bytes = [('a', true), ('b', true), ('c', false)].map(|(letter, is_tagged)| {

@@ -1,6 +1,6 @@
 //! Tagged writes: replay, resumption, fences and expiry.
 
-use ringlite_raft::{FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_raft::{LogIndex, Message, Term};
 use ringlite_replica::payload::{self, Section};
 use ringlite_replica::request::{
     Attempt, Executed, Reply, Request, RequestId, RowLimit, SessionId, Source, Work, WriteTag,
@@ -35,29 +35,12 @@ fn script(sql: &str) -> Work {
 }
 
 impl Scene {
-    /// A leader whose log does not record write ids yet.
-    fn before_upgrade() -> Self {
+    fn new() -> Self {
         Self {
             node: TestNode::leading(|_| ()).0,
             ids: WriteIds::new(1),
             sessions: 1,
         }
-    }
-
-    fn new() -> Self {
-        let mut scene = Self::before_upgrade();
-        scene.upgrade();
-        scene
-    }
-
-    fn upgrade(&mut self) {
-        self.node
-            .handle_inputs([2, 3].map(|peer| Input::PeerConnected {
-                peer: NodeId(peer),
-                format_level_max: FormatLevel::NEWEST,
-            }));
-        self.node.handle_inputs([Input::Tick]);
-        self.node.commit_all();
     }
 
     fn session(&mut self) -> SessionId {
@@ -318,33 +301,6 @@ fn a_key_is_looked_up_on_its_first_attempt() {
             inserted(rowid)
         );
     }
-}
-
-#[test]
-fn a_write_from_before_the_level_was_raised_is_never_run_again() {
-    let mut scene = Scene::before_upgrade();
-    let mut keyed = scene.ids.begin_with_key([1; 16]);
-    let rejected = scene.call(&mut keyed, Attempt::First, INSERT).unwrap_err();
-    assert!(
-        rejected.to_string().contains("format level 6"),
-        "{rejected}"
-    );
-    let mut pending = scene.ids.begin();
-    assert_eq!(
-        scene.call(&mut pending, Attempt::First, INSERT),
-        inserted(1)
-    );
-    for _ in 0..2 {
-        let reply = scene.call(&mut pending, Attempt::Retry, INSERT);
-        assert_eq!(reply, Ok(Reply::Expired));
-        scene.upgrade();
-    }
-    let mut pending = scene.ids.begin();
-    assert_eq!(
-        scene.call(&mut pending, Attempt::Retry, INSERT),
-        inserted(2)
-    );
-    assert!(scene.ids.is_recorded());
 }
 
 #[test]

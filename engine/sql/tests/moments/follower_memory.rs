@@ -1,6 +1,6 @@
 //! A follower limits its memory: it delays appends, and waits before it applies entries.
 
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::NodeId;
 use ringlite_replica::{Config, DiskSpace, Obstacle};
 
 use super::deltas::Pair;
@@ -85,7 +85,7 @@ impl Pair {
 /// Entries that it accepted would only wait in its memory.
 #[test]
 fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    let mut pair = Pair::with_follower(limit_wal);
     pair.begin_slow_checkpoint();
     for _ in 0..10 {
         pair.write("INSERT INTO t (data) VALUES (randomblob(50000))");
@@ -100,7 +100,7 @@ fn a_follower_delays_appends_while_its_checkpoint_is_behind() {
 
 #[test]
 fn a_follower_stops_applying_at_the_limit_of_its_wal() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    let mut pair = Pair::with_follower(limit_wal);
     pair.begin_slow_checkpoint();
     pair.deliver_burst();
     pair.follower.persist();
@@ -113,7 +113,7 @@ fn a_follower_stops_applying_at_the_limit_of_its_wal() {
 /// A checkpoint starts at a tick, once the entries are durable.
 #[test]
 fn a_follower_stops_applying_before_its_checkpoint_can_start() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    let mut pair = Pair::with_follower(limit_wal);
     pair.follower.handle_inputs([Input::Tick]);
     pair.deliver_burst();
     pair.follower.handle_inputs([Input::Tick]);
@@ -125,7 +125,7 @@ fn a_follower_stops_applying_before_its_checkpoint_can_start() {
 
 #[test]
 fn a_new_leader_waits_for_its_checkpoint_before_it_serves() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    let mut pair = Pair::with_follower(limit_wal);
     pair.begin_slow_checkpoint();
     pair.deliver_burst();
     pair.follower.persist();
@@ -145,7 +145,7 @@ fn a_new_leader_waits_for_its_checkpoint_before_it_serves() {
 
 /// The follower waits with a burst, since its checkpoints fail.
 fn pair_with_obstacle(obstacle: Obstacle) -> Pair {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, limit_wal);
+    let mut pair = Pair::with_follower(limit_wal);
     pair.follower.obstacle = Some(obstacle);
     pair.deliver_burst();
     pair.follower.persist();
@@ -163,7 +163,7 @@ fn a_follower_waits_two_seconds_for_a_reader_that_does_not_end() {
 
 /// The follower has a burst, and its checkpoints fail although its disk seems free.
 fn pair_with_quota(shared_wal_bytes: Option<u64>) -> Pair {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+    let mut pair = Pair::with_follower(|config| {
         limit_wal(config);
         config.shared_wal_bytes = shared_wal_bytes;
     });
@@ -213,7 +213,7 @@ fn a_follower_with_a_quota_is_exhausted_at_the_limit_of_its_memory() {
 /// The entries after the creation wait in its memory, although its disk has free space.
 #[test]
 fn a_follower_without_inodes_is_exhausted_at_the_limit_of_its_memory() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+    let mut pair = Pair::with_follower(|config| {
         limit_wal(config);
         config.shared_wal_bytes = Some(50_000);
     });
@@ -245,7 +245,7 @@ fn a_new_leader_does_not_wait_for_a_blocked_checkpoint() {
 /// A restart would apply it without any checkpoint.
 #[test]
 fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+    let mut pair = Pair::with_follower(|config| {
         limit_wal(config);
         config.shared_wal_bytes = Some(config.wal_bytes_max);
     });
@@ -258,7 +258,7 @@ fn with_a_memory_setting_a_backlog_is_not_recorded_as_committed() {
 /// Otherwise the leader would keep accepting writes, and no memory would be left for a drop.
 #[test]
 fn an_exhausted_follower_delays_appends_until_its_leader_knows() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+    let mut pair = Pair::with_follower(|config| {
         limit_wal(config);
         config.shared_wal_bytes = Some(20_000);
     });
@@ -284,7 +284,7 @@ fn an_exhausted_follower_delays_appends_until_its_leader_knows() {
 
 #[test]
 fn a_follower_delays_appends_while_too_many_entries_are_unapplied() {
-    let mut pair = Pair::with_follower(FormatLevel::NEWEST, |config| {
+    let mut pair = Pair::with_follower(|config| {
         (config.unapplied_bytes_max, config.part_bytes) = (1, 1);
     });
     pair.leader

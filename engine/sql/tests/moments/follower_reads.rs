@@ -1,6 +1,6 @@
 //! Reads that wait for a follower to catch up.
 
-use ringlite_raft::{FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_raft::{LogIndex, Message, Term};
 use ringlite_replica::Input;
 use ringlite_replica::request::{Reply, Request, RequestId, SessionId};
 
@@ -8,7 +8,7 @@ use super::is_not_leader;
 use super::test_node::{TestNode, receive};
 
 /// A follower of node 2, with an empty log.
-fn following(format_level_max: FormatLevel) -> TestNode {
+fn following() -> TestNode {
     let mut node = TestNode::new(|_| ());
     let heartbeat = Message::Heartbeat {
         term: Term(1),
@@ -16,11 +16,7 @@ fn following(format_level_max: FormatLevel) -> TestNode {
         matched_by_all: LogIndex::ZERO,
         round: 1,
     };
-    let connected = Input::PeerConnected {
-        peer: NodeId(2),
-        format_level_max,
-    };
-    node.handle_inputs([connected, receive(2, heartbeat)]);
+    node.handle_inputs([receive(2, heartbeat)]);
     node.persist();
     node
 }
@@ -52,7 +48,7 @@ fn respond(node: &mut TestNode, request: u64, commit: u64) {
 
 #[test]
 fn reads_that_arrive_during_a_request_share_the_next_one() {
-    let mut node = following(FormatLevel::NEWEST);
+    let mut node = following();
     let [first, second, third] = [(); 3].map(|()| read(&mut node));
     let [request] = requests(&mut node).try_into().unwrap();
     respond(&mut node, request, 0);
@@ -66,7 +62,7 @@ fn reads_that_arrive_during_a_request_share_the_next_one() {
 
 #[test]
 fn a_follower_that_lags_forwards_after_two_ticks_and_then_immediately() {
-    let mut node = following(FormatLevel::NEWEST);
+    let mut node = following();
     let first = read(&mut node);
     let [request] = requests(&mut node).try_into().unwrap();
     respond(&mut node, request, 5);
@@ -76,12 +72,4 @@ fn a_follower_that_lags_forwards_after_two_ticks_and_then_immediately() {
     assert!(is_not_leader(&mut node, first));
     let second = read(&mut node);
     assert!(is_not_leader(&mut node, second));
-}
-
-#[test]
-fn an_older_leader_gets_no_request() {
-    let mut node = following(FormatLevel::WRITE_IDS);
-    let id = read(&mut node);
-    assert!(is_not_leader(&mut node, id));
-    assert!(requests(&mut node).is_empty());
 }

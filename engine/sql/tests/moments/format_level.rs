@@ -7,11 +7,12 @@ use ringlite_raft::{
 
 use super::Input;
 use super::test_node::{TestNode, receive};
-use ringlite_replica::request::{MemberRequest, Reply, Request, RequestId, SessionId};
-use ringlite_replica::{ClusterSettings, Config, Error, Guidance, ShardPlace};
+use ringlite_replica::request::{MemberRequest, Reply, Request, SessionId};
+use ringlite_replica::{ClusterSettings, Config, Guidance, ShardPlace};
 
-const FIRST: FormatLevel = FormatLevel(0);
-const NEWEST: FormatLevel = FormatLevel::NEWEST;
+const OLDEST: FormatLevel = FormatLevel::OLDEST_SERVED;
+/// The level of a future version.
+const NEXT: FormatLevel = FormatLevel(FormatLevel::NEWEST.0 + 1);
 const SECOND_SHARD: ShardPlace = ShardPlace {
     number: 1,
     count: 2,
@@ -33,6 +34,17 @@ fn guided_to(node: &TestNode, format_level: FormatLevel) -> Input {
         is_removed: false,
         format_level,
     })
+}
+
+/// A leader that supports the next level, in a cluster that has the oldest one.
+fn upgraded_leader(change: impl FnOnce(&mut Config)) -> TestNode {
+    let mut node = TestNode::new(|config| {
+        config.raft.format_level_max = NEXT;
+        change(config);
+    });
+    node.handle_inputs([connected(2, OLDEST)]);
+    node.win();
+    node
 }
 
 /// The level after these inputs and a tick.
@@ -64,48 +76,48 @@ fn join(node: &mut TestNode, format_level_max: FormatLevel) -> Result<Reply, Str
 
 #[test]
 fn the_level_rises_when_all_members_are_connected_and_support_more() {
-    let (mut node, _) = TestNode::leading(|_| ());
-    assert_eq!(level_after(&mut node, []), FIRST);
-    assert_eq!(level_after(&mut node, [connected(2, NEWEST)]), FIRST);
+    let mut node = upgraded_leader(|_| ());
+    assert_eq!(level_after(&mut node, []), OLDEST);
+    assert_eq!(level_after(&mut node, [connected(2, NEXT)]), OLDEST);
     // The last member has an older version, then disconnects, and returns with a newer one.
-    assert_eq!(level_after(&mut node, [connected(3, FIRST)]), FIRST);
+    assert_eq!(level_after(&mut node, [connected(3, OLDEST)]), OLDEST);
     let lost = Input::PeerLost { peer: NodeId(3) };
-    assert_eq!(level_after(&mut node, [lost]), FIRST);
-    assert_eq!(level_after(&mut node, [connected(3, NEWEST)]), NEWEST);
+    assert_eq!(level_after(&mut node, [lost]), OLDEST);
+    assert_eq!(level_after(&mut node, [connected(3, NEXT)]), NEXT);
     let levels = node.replica().format_levels();
-    assert_eq!(levels.reached, NEWEST);
+    assert_eq!(levels.reached, NEXT);
     let supported: Vec<_> = levels.understood.into_values().collect();
-    assert_eq!(supported, [NEWEST; 3]);
+    assert_eq!(supported, [NEXT; 3]);
 }
 
 /// An offline member may return with an older version.
 #[test]
 fn an_offline_member_blocks_the_level_whatever_it_has_announced() {
-    let (mut node, _) = TestNode::leading(|_| ());
+    let mut node = upgraded_leader(|_| ());
     let lost = Input::PeerLost { peer: NodeId(2) };
-    let reported = [connected(2, NEWEST), lost, connected(3, NEWEST)];
-    assert_eq!(level_after(&mut node, reported), FIRST);
-    assert_eq!(level_after(&mut node, [connected(2, NEWEST)]), NEWEST);
+    let reported = [connected(2, NEXT), lost, connected(3, NEXT)];
+    assert_eq!(level_after(&mut node, reported), OLDEST);
+    assert_eq!(level_after(&mut node, [connected(2, NEXT)]), NEXT);
 }
 
 #[test]
 fn the_level_rises_no_higher_than_the_leader_supports() {
-    let (mut node, _) = TestNode::leading(|config| config.raft.format_level_max = FIRST);
-    let reported = [connected(2, NEWEST), connected(3, NEWEST)];
-    assert_eq!(level_after(&mut node, reported), FIRST);
+    let (mut node, _) = TestNode::leading(|config| config.raft.format_level_max = OLDEST);
+    let reported = [connected(2, NEXT), connected(3, NEXT)];
+    assert_eq!(level_after(&mut node, reported), OLDEST);
 }
 
 #[test]
 fn a_joined_node_blocks_the_level_until_it_connects_and_a_reserved_place_does_not() {
-    let reported = || [connected(2, NEWEST), connected(3, NEWEST)];
-    let (mut node, _) = TestNode::leading(|_| ());
-    let Ok(Reply::Joined { id }) = join(&mut node, FIRST) else {
-        panic!("an older version may join at level 0");
+    let reported = || [connected(2, NEXT), connected(3, NEXT)];
+    let mut node = upgraded_leader(|_| ());
+    let Ok(Reply::Joined { id }) = join(&mut node, OLDEST) else {
+        panic!("an older version may join at its level");
     };
-    assert_eq!(level_after(&mut node, reported()), FIRST);
-    assert_eq!(level_after(&mut node, [connected(id.0, NEWEST)]), NEWEST);
+    assert_eq!(level_after(&mut node, reported()), OLDEST);
+    assert_eq!(level_after(&mut node, [connected(id.0, NEXT)]), NEXT);
 
-    let (mut node, _) = TestNode::leading(|_| ());
+    let mut node = upgraded_leader(|_| ());
     let place = MemberRequest::Add {
         id: None,
         address: "new:50".into(),
@@ -114,24 +126,24 @@ fn a_joined_node_blocks_the_level_until_it_connects_and_a_reserved_place_does_no
     node.handle_inputs([request_input]);
     node.commit_all();
     assert_eq!(node.replica().members().len(), 4);
-    assert_eq!(level_after(&mut node, reported()), NEWEST);
+    assert_eq!(level_after(&mut node, reported()), NEXT);
     // Now only a newer version can take the reserved place.
-    let rejection = join(&mut node, FIRST).unwrap_err();
+    let rejection = join(&mut node, OLDEST).unwrap_err();
     assert!(
-        rejection.contains(&format!("at format level {NEWEST}")),
+        rejection.contains(&format!("at format level {NEXT}")),
         "{rejection}"
     );
     assert!(rejection.contains("a newer version"), "{rejection}");
-    assert!(join(&mut node, NEWEST).is_ok());
+    assert!(join(&mut node, NEXT).is_ok());
 }
 
 #[test]
 fn another_shard_waits_for_the_first_one() {
-    let (mut node, _) = TestNode::leading(|config| config.shard = SECOND_SHARD);
-    let reported = [connected(2, NEWEST), connected(3, NEWEST)];
-    assert_eq!(level_after(&mut node, reported), FIRST);
-    let guided = guided_to(&node, NEWEST);
-    assert_eq!(level_after(&mut node, [guided]), NEWEST);
+    let mut node = upgraded_leader(|config| config.shard = SECOND_SHARD);
+    let reported = [connected(2, NEXT), connected(3, NEXT)];
+    assert_eq!(level_after(&mut node, reported), OLDEST);
+    let guided = guided_to(&node, NEXT);
+    assert_eq!(level_after(&mut node, [guided]), NEXT);
 }
 
 fn configure(node: &mut TestNode, options: ClusterSettings) -> Result<Reply, String> {
@@ -144,7 +156,7 @@ fn configure(node: &mut TestNode, options: ClusterSettings) -> Result<Reply, Str
 }
 
 #[test]
-fn settings_are_stored_from_level_4_on_and_the_last_options_win() {
+fn the_last_options_win() {
     let (mut node, _) = TestNode::leading(|config| {
         config.options.standbys = Some(1);
         config.options.spread = Some(true);
@@ -153,9 +165,7 @@ fn settings_are_stored_from_level_4_on_and_the_last_options_win() {
         standbys: Some(2),
         ..ClusterSettings::default()
     };
-    let rejection = configure(&mut node, options).unwrap_err();
-    assert!(rejection.contains("format level"), "{rejection}");
-    level_after(&mut node, [connected(2, NEWEST), connected(3, NEWEST)]);
+    level_after(&mut node, []);
     assert!(!node.replica().has_unrecorded_options());
     assert_eq!(configure(&mut node, options), Ok(Reply::Done));
     let settings = node.replica().settings();
@@ -163,7 +173,7 @@ fn settings_are_stored_from_level_4_on_and_the_last_options_win() {
 }
 
 #[test]
-fn below_level_4_a_leader_without_options_keeps_the_voters_that_it_finds() {
+fn a_log_without_settings_keeps_its_voters() {
     let mut node = TestNode::new(|_| ());
     let five = Configuration::of_voters((1..=5).map(NodeId)).unwrap();
     let term = Term(1);
@@ -202,75 +212,29 @@ fn below_level_4_a_leader_without_options_keeps_the_voters_that_it_finds() {
     assert!(members.iter().all(|it| it.role == MemberRole::Voter));
 }
 
-/// The leader of a new log, which waits 100 ticks for the level, and a request to it.
-fn new_leader(change: impl FnOnce(&mut Config)) -> (TestNode, RequestId) {
-    let mut node = TestNode::new(|config| {
-        config.level_wait_ticks = 100;
-        change(config);
-    });
-    node.handle_inputs([connected(2, NEWEST)]);
-    // The time without a leader does not count.
-    node.handle_inputs((0..100).map(|_| Input::Tick));
-    node.win();
-    let (database, create) = ("app".to_owned(), true);
-    let (id, input) = node.new_request(SessionId(1), Request::Open { database, create });
-    node.handle_inputs([input]);
-    (node, id)
-}
-
-/// The level once the request has succeeded; `None` while it waits.
-fn level_of_reply(node: &mut TestNode, request: RequestId) -> Option<FormatLevel> {
-    node.commit_all();
-    node.confirm();
-    node.replies.remove(&request)?.unwrap();
-    Some(node.replica().format_level())
-}
-
 #[test]
-fn a_leader_raises_the_level_without_waiting_for_a_tick() {
-    let mut node = TestNode::new(|_| ());
-    node.handle_inputs([connected(2, NEWEST), connected(3, NEWEST)]);
-    node.win();
-    assert_eq!(node.replica().format_level(), NEWEST);
-}
-
-#[test]
-fn a_request_to_a_new_log_waits_until_the_last_member_has_connected() {
-    for level in [NEWEST, FormatLevel::SETTINGS, FIRST] {
-        let (mut node, request) = new_leader(|_| ());
-        node.wait(3);
-        assert_eq!(level_of_reply(&mut node, request), None);
-        node.handle_inputs([connected(3, level), Input::Tick]);
-        assert_eq!(level_of_reply(&mut node, request), Some(level));
+fn a_new_log_has_the_highest_level_of_the_connected_members_before_its_first_request() {
+    for shard in [
+        ShardPlace {
+            number: 0,
+            count: 2,
+        },
+        SECOND_SHARD,
+    ] {
+        for (own, other, expected) in [
+            (NEXT, NEXT, NEXT),
+            (NEXT, OLDEST, OLDEST),
+            (OLDEST, NEXT, OLDEST),
+        ] {
+            let mut node = TestNode::new(|config| {
+                (config.shard, config.raft.format_level_max) = (shard, own);
+            });
+            node.handle_inputs([connected(2, other)]);
+            node.be_elected();
+            assert!(!node.replica().serves_at().1);
+            node.commit_all();
+            assert!(node.replica().serves_at().1);
+            assert_eq!(node.replica().format_level(), expected);
+        }
     }
-}
-
-#[test]
-fn a_member_that_never_connects_delays_a_new_log_only_for_a_while() {
-    let (mut node, request) = new_leader(|_| ());
-    node.wait(100);
-    assert_eq!(level_of_reply(&mut node, request), Some(FIRST));
-}
-
-#[test]
-fn a_new_log_that_cannot_have_a_higher_level_delays_no_request() {
-    let (mut node, request) = new_leader(|config| config.raft.format_level_max = FIRST);
-    assert_eq!(level_of_reply(&mut node, request), Some(FIRST));
-}
-
-#[test]
-fn a_request_that_waits_for_the_level_is_rejected_when_the_leader_steps_down() {
-    let (mut node, request) = new_leader(|_| ());
-    node.handle_inputs([node.deposed()]);
-    assert!(matches!(node.reply(request), Err(Error::NotLeader { .. })));
-}
-
-#[test]
-fn a_request_to_the_new_log_of_another_shard_waits_for_the_first_shard() {
-    let (mut node, request) = new_leader(|config| config.shard = SECOND_SHARD);
-    node.handle_inputs([connected(3, NEWEST), Input::Tick]);
-    assert_eq!(level_of_reply(&mut node, request), None);
-    let guided = guided_to(&node, NEWEST);
-    node.handle_inputs([guided, Input::Tick]);
-    assert_eq!(level_of_reply(&mut node, request), Some(NEWEST));
 }

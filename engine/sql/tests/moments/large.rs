@@ -1,6 +1,6 @@
 //! Large transactions, which enter the log in chunks.
 
-use ringlite_raft::{EntryKind, FormatLevel, NodeId};
+use ringlite_raft::EntryKind;
 use ringlite_replica::payload::{Section, decode};
 use ringlite_replica::request::{Reply, RowLimit};
 use ringlite_replica::{Config, Error};
@@ -31,12 +31,6 @@ fn leading_with(
         change(config);
     });
     let (mut node, session) = node.lead();
-    node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
-        peer: NodeId(peer),
-        format_level_max: FormatLevel::NEWEST,
-    }));
-    node.handle_inputs([Input::Tick]);
-    node.commit_all();
     let other = node.open_database(2, "other");
     let created = node.execute(other, "CREATE TABLE t (id INTEGER PRIMARY KEY, data TEXT)");
     node.commit_all();

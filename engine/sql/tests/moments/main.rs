@@ -94,29 +94,6 @@ fn a_leader_that_was_rolled_back_and_leads_again_answers_reads() {
 }
 
 #[test]
-fn a_run_that_the_next_leader_commits_is_applied_from_its_first_part() {
-    let (mut node, session) = TestNode::leading(|config| config.part_bytes = 5_000);
-    let before = node.last();
-    let written = node.execute(
-        session,
-        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20)
-         INSERT INTO t SELECT i, replace(hex(zeroblob(900)), '00', 'xy') FROM n",
-    );
-    let last = node.last();
-    assert!(last.0 > before.0 + 3, "a run of several entries");
-    // This leader learns of the commit of the first parts only.
-    let inputs = [node.persisted(), node.accepted(LogIndex(before.0 + 2))];
-    node.handle_inputs(inputs);
-    assert!(node.answer(written).is_none());
-    let deposed = node.deposed();
-    node.handle_inputs([deposed]);
-    assert!(matches!(node.reply(written), Err(Error::OutcomeUnknown)));
-    assert_eq!(node.rows(), 0);
-    node.handle_inputs([receive(3, next_leader_begins(last, last.next()))]);
-    assert_eq!(node.rows(), 20);
-}
-
-#[test]
 fn a_follower_starts_to_write_new_entries_before_it_applies_committed_ones() {
     let mut node = TestNode::new(|_| ());
     let create = |index| Entry {

@@ -1,6 +1,6 @@
 //! A leader priority never costs availability.
 
-use ringlite_raft::{FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_raft::{LogIndex, Message, NodeId, Term};
 use ringlite_replica::request::{MemberRequest, Request, SessionId};
 use ringlite_replica::{Impairment, MemberReport};
 
@@ -10,13 +10,6 @@ use super::test_node::{TestNode, receive};
 /// The leader of a cluster in which this node has the highest priority.
 fn leading(preferred: u64) -> TestNode {
     let (mut node, _) = TestNode::leading(|_| ());
-    for peer in [2, 3].map(NodeId) {
-        let format_level_max = FormatLevel::UNATTENDED;
-        node.handle_inputs([Input::PeerConnected {
-            peer,
-            format_level_max,
-        }]);
-    }
     node.wait(1);
     node.commit_all();
     let (id, priority) = (NodeId(preferred), 5);

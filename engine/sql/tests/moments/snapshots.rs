@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use ringlite_raft::{
-    AppendResult, Configuration, Conflict, Entry, EntryId, EntryKind, FormatLevel, LogIndex,
-    Message, NodeId, Term,
+    AppendResult, Configuration, Conflict, Entry, EntryId, EntryKind, LogIndex, Message, NodeId,
+    Term,
 };
 use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
@@ -189,10 +189,6 @@ fn a_leader_that_is_deposed_sends_nothing_more() {
 fn only_one_member_at_a_time_overwrites_its_files() {
     let mut node = node();
     node.win();
-    node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
-        peer: NodeId(peer),
-        format_level_max: FormatLevel::NEWEST,
-    }));
     let wait = |node: &mut TestNode, ticks| {
         for _ in 0..ticks {
             node.wait(1);

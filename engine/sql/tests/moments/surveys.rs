@@ -11,14 +11,18 @@ use super::test_node::{TestNode, receive};
 
 /// A leader that has requested the digests, and the report of a member with the same copy.
 fn surveying() -> (TestNode, SessionId, DigestReport) {
-    let (mut node, session) = TestNode::leading(|config| {
+    let mut node = TestNode::new(|config| {
         config.log_window_bytes = 0;
         config.checkpoint_bytes = 1;
     });
-    node.handle_inputs([2, 3].map(|peer| Input::PeerConnected {
-        peer: NodeId(peer),
-        format_level_max: FormatLevel::NEWEST,
-    }));
+    let connected = |format_level_max| Input::PeerConnected {
+        peer: NodeId(2),
+        format_level_max,
+    };
+    // No handshake allows this, but it gives the log that an old version would have written.
+    node.handle_inputs([connected(FormatLevel(9))]);
+    let (mut node, session) = node.lead();
+    node.handle_inputs([connected(FormatLevel::NEWEST)]);
     for _ in 0..3 {
         node.wait(1);
         node.commit_all();

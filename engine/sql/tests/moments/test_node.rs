@@ -174,7 +174,10 @@ impl TestNode {
             session,
             "CREATE TABLE t (id INTEGER PRIMARY KEY, data TEXT)",
         );
-        node.commit_all();
+        // With small parts, its pages enter the log in several steps.
+        while node.replica().status().commit < node.last() {
+            node.commit_all();
+        }
         node.reply(created).unwrap();
         (node, session)
     }
@@ -592,6 +595,10 @@ impl TestNode {
     pub(super) fn win(&mut self) {
         self.be_elected();
         self.commit_all();
+        if !self.replica().status().members_committed {
+            // The first leader of a log raises its format level.
+            self.commit_all();
+        }
         let leader = self.replica().leader();
         assert!(leader.is_some_and(|leader| leader.id.0 == 1));
     }
@@ -743,11 +750,7 @@ pub(super) fn node_1() -> Config {
     raft.election_timeout_ticks_min = 10;
     raft.election_timeout_ticks_max = 20;
     raft.heartbeat_ticks = 2;
-    Config {
-        // The other members connect only in the tests that need a higher format level.
-        level_wait_ticks: 0,
-        ..Config::new(raft, members)
-    }
+    Config::new(raft, members)
 }
 
 pub(super) fn sql_request(sql: &str) -> Request {

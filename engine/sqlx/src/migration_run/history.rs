@@ -1,26 +1,20 @@
 //! The table of applied steps, which is that of the SQLite driver.
 //!
 //! A row whose `success` is false is a *claim*: its step has committed a part. The claim's
-//! `execution_time` is the negated owner of the lock. Version 0.3.0 has no lock, and stores a time.
+//! `execution_time` is the negated owner of the lock.
 
 use ringlite_replica::request::Work;
 use ringlite_replica::rows::Value;
 use sqlx_core::Error;
 use sqlx_core::migrate::{AppliedMigration, Migration};
 
-use super::waiting::{WAIT_MAX, aborted};
+use super::waiting::aborted;
 use crate::session::Session;
 
 #[derive(Clone, Copy)]
 pub(super) struct History<'a> {
     pub(super) session: &'a Session,
     table: &'a str,
-}
-
-pub(super) struct Claim {
-    pub(super) version: i64,
-    /// Whether a service of version 0.3.0 has made it recently.
-    pub(super) may_run_without_lock: bool,
 }
 
 pub(super) enum State {
@@ -75,22 +69,12 @@ impl<'a> History<'a> {
         Ok(hash.finalize())
     }
 
-    pub(super) async fn first_claim(self) -> Result<Option<Claim>, Error> {
-        let columns = format!(
-            "version, execution_time > 0 AND unixepoch() - unixepoch(installed_on) < {}",
-            WAIT_MAX.as_secs()
-        );
-        match self
-            .select(&columns, "NOT success")
-            .await?
-            .first()
-            .map(Vec::as_slice)
-        {
+    /// The version of the first step that has a claim.
+    pub(super) async fn first_claim(self) -> Result<Option<i64>, Error> {
+        let rows = self.select("version", "NOT success").await?;
+        match rows.first().map(Vec::as_slice) {
             None => Ok(None),
-            Some([Value::Integer(version), is_recent]) => Ok(Some(Claim {
-                version: *version,
-                may_run_without_lock: *is_recent == Value::Integer(1),
-            })),
+            Some([Value::Integer(version)]) => Ok(Some(*version)),
             Some(row) => Err(self.invalid(row)),
         }
     }

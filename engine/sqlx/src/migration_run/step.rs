@@ -279,7 +279,7 @@ impl<'a> Step<'a> {
         self.foreign_keys.unwrap_or(self.original.has_foreign_keys)
     }
 
-    /// Whether it is still to be done. A service of version 0.3.0 runs steps without the lock.
+    /// Whether it is still to be done. A step in the caller's transaction runs without the lock.
     async fn is_due(&mut self) -> Result<bool, MigrateError> {
         let (version, reverts) = (self.migration.version, self.action == Action::Revert);
         match self.history.state(version).await? {

@@ -11,7 +11,7 @@ use crate::error::{database_error, is_retryable};
 use crate::session::Session;
 
 /// How long a task waits for other services, or for a leader.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(600);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// It is used only while the run is not being polled.

@@ -71,8 +71,6 @@ pub(super) struct Caller {
     machine: ClientMachine,
     start: Instant,
     write_ids: WriteIds,
-    /// If not, it takes its leaders for those of version 0.3.0, and marks no requests.
-    is_guarded: bool,
     pub(super) link: Option<Link>,
     pub(super) replies: Pipe<(RequestId, Result<Reply>, TransactionState)>,
     futures: BTreeMap<u64, Future>,
@@ -91,7 +89,6 @@ impl Caller {
             machine: ClientMachine::default(),
             start: Instant::now(),
             write_ids: WriteIds::new(random.number()),
-            is_guarded: random.per_mille(700),
             link: None,
             replies: Pipe::default(),
             futures: BTreeMap::new(),
@@ -105,7 +102,7 @@ impl Caller {
     /// One unit of time.
     pub(super) fn step(&mut self, world: &mut World) {
         while let Some((request, reply, transaction)) = self.replies.receive(world.now) {
-            let delivery = Delivery::of_reply(reply, Some(transaction), self.is_guarded, None);
+            let delivery = Delivery::of_reply(reply, Some(transaction), None);
             self.deliver(request, delivery, world);
         }
         let is_silent = |future: &Future| match future.state {
@@ -335,7 +332,7 @@ impl Caller {
         self.close_link(world);
         for future in self.futures.values_mut() {
             if let State::InFlight { to, .. } = future.state {
-                future.state = State::Delivered(to, Delivery::Lost { has_id: true });
+                future.state = State::Delivered(to, Delivery::Lost);
                 if let Statement::Write(id) | Statement::SlowWrite(id) = future.statement {
                     world.unseen.extend(future.request.zip(Some(id)));
                 }

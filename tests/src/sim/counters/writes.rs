@@ -168,8 +168,6 @@ impl Write {
             (Shape::Returning, Ok(Reply::Rows(rows))) if rows.complete => {
                 assert_eq!(rows.rows, [[self.first, 1].map(Value::Integer)]);
             }
-            // Below the format level of write ids, it commits with a later request.
-            (Shape::Returning, Ok(Reply::Rows(_))) => return false,
             (_, Ok(Reply::Batch { answers, .. })) => {
                 let [
                     (StatementResult::Rows(rows), _),

@@ -47,7 +47,7 @@ fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Three voters at the newest format level.
+/// Three voters.
 fn three(directory: &Path, arguments: &[&str]) -> Nodes {
     let steady = match is_measured() {
         true => ["--election-timeout", "250ms"],

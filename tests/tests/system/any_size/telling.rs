@@ -102,11 +102,7 @@ fn a_transaction_of_the_program_ends_with_an_operator_s_stop_and_with_its_node()
     let directory = directory();
     let node = ringlite::Node::builder(directory.path()).listen("127.0.0.1:0");
     let node = node.start().unwrap();
-    let mut operator = wait_until("level 3", || {
-        let mut client = Client::connect_to(&node.listens_at().unwrap().to_string()).unwrap();
-        let is_raised = client.status().unwrap()["format_level"].as_u64() >= Some(3);
-        is_raised.then_some(client).ok_or(String::new())
-    });
+    let mut operator = Client::connect_to(&node.listens_at().unwrap().to_string()).unwrap();
     let database = node.database("app").unwrap();
     database.execute("CREATE TABLE t (data)", ()).unwrap();
 
@@ -120,38 +116,6 @@ fn a_transaction_of_the_program_ends_with_an_operator_s_stop_and_with_its_node()
     transaction.execute(&fill("t", 20), ()).unwrap();
     node.stop().unwrap();
     transaction.commit().unwrap_err();
-}
-
-#[test]
-fn beside_an_older_version_a_transaction_is_served_as_far_as_that_can_and_else_refused() {
-    let directory = directory();
-    let mut nodes = three(directory.path(), &["--format-level-max", "2"]);
-    let mut client = open(&nodes, "app");
-    client.execute(&fill("t", 20), &[]).unwrap();
-    let refused = refusal(client.execute(&fill("t", 70), &[]));
-    assert!(refused.contains("finish the upgrade"), "{refused}");
-    assert_eq!(rows(&mut client), 200);
-    nodes.assert_identical("app");
-
-    nodes.set_arguments(&scene::STEADY);
-    for node in 0..3 {
-        nodes.stop(node);
-        nodes.restart(node);
-    }
-    wait_until("level 3", || {
-        let level = nodes
-            .leader()
-            .status()
-            .map(|status| status["format_level"].clone());
-        level
-            .is_ok_and(|level| level.as_u64() >= Some(3))
-            .then_some(())
-            .ok_or(String::new())
-    });
-    let mut client = open(&nodes, "app");
-    client.execute(&fill("t", 70), &[]).unwrap();
-    assert_eq!(rows(&mut client), 900);
-    nodes.assert_identical("app");
 }
 
 #[test]

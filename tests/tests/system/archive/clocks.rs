@@ -84,35 +84,6 @@ fn a_wrong_clock_neither_expires_nor_misplaces_states_nor_stops_compaction() {
 }
 
 #[test]
-fn a_restart_with_a_clock_that_is_ahead_expires_nothing_below_level_9() {
-    let site = Site::new();
-    let clock = Clock::new(site.path("clock"));
-    let mut nodes = start_with(
-        &site,
-        &clock,
-        &[OFTEN, ["--format-level-max", "8"]].concat(),
-    );
-    let first = write(&nodes, "main.db", &fill(1));
-    clock.set_offset(YEARS);
-    for flag in ["ahead", "still ahead"] {
-        nodes.stop(0);
-        nodes.restart(0);
-        set_flag(&nodes, flag);
-        site.wait_for_compaction();
-    }
-    nodes.stop(0);
-    clock.set_offset(0);
-    nodes.set_arguments(&site.options(&OFTEN));
-    nodes.restart(0);
-    site.wait_for_manifest("the second format", |it| it["format"] == 2);
-    let corrected = set_flag(&nodes, "corrected");
-    set_flag(&nodes, "last");
-    // The first format has not recorded until when the clock was right.
-    assert_eq!(candidates(&site, first)[0], "a");
-    assert_eq!(site.value("main.db", Some(corrected), FLAG), "corrected");
-}
-
-#[test]
 fn times_after_a_failover_to_a_clock_that_is_behind_are_ambiguous() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 1, &[]);

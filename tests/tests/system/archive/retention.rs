@@ -133,16 +133,19 @@ fn neither_an_omitted_nor_one_outdated_option_shortens_the_retention() {
 }
 
 #[test]
-fn the_manifest_keeps_its_first_format_until_level_9() {
+fn a_backup_in_the_first_format_continues_after_an_upgrade() {
     let site = Site::new();
     let held = ["--format-level-max", "8", "--backup-retention", "90days"];
-    let mut nodes = site.start("nodes", 1, &held);
+    let directory = site.path("nodes");
+    std::fs::create_dir(&directory).unwrap();
+    let mut nodes = Nodes::start(&machine::last_release(), &directory, &site.options(&held));
     let first = write(&nodes, "main.db", &fill(1));
     let manifest = site.manifest();
     assert!(
         manifest["format"] == 1 && manifest["retention"].is_null(),
         "{manifest}"
     );
+    nodes.set_program(PROGRAM);
     restart_with(&site, &mut nodes, 0, &held[2..]);
     write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
     site.wait_for_manifest("the second format", |it| it["format"] == 2);

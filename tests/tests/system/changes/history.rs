@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ringlite_tests::clock::Clock;
+use ringlite_tests::machine::last_release;
 
 use super::*;
 
@@ -57,7 +58,9 @@ fn a_disk_rollback_expires_the_cursors_of_the_lost_history() {
 
 #[test]
 fn batches_keep_their_cursors_over_an_upgrade_and_name_them_after_a_restore() {
-    let (directory, mut nodes) = start(1, &["--format-level-max", "8"]);
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let held = ["--format-level-max", "8"];
+    let mut nodes = Nodes::start(&last_release(), directory.path(), &held);
     let (address, file) = (&nodes.addresses()[0], directory.path().join("backup"));
     write(&nodes, CAPTURED_TABLE);
     insert(&nodes, 1);
@@ -68,6 +71,7 @@ fn batches_keep_their_cursors_over_an_upgrade_and_name_them_after_a_restore() {
     );
     let released = oldest(address, 1).remove(0);
     nodes.stop(0);
+    nodes.set_program(PROGRAM);
     nodes.set_arguments(&[]);
     nodes.restart(0);
     wait_until("an epoch is stored", || {

@@ -3,7 +3,7 @@
 use ringlite_tests::nodes::Nodes;
 use serde_json::{Value, json};
 
-use super::{PROGRAM, ask, ask_with, leader_and_follower, results, three_nodes, values};
+use super::{PROGRAM, ask, ask_with, leader_and_follower, one_node, results, three_nodes, values};
 
 const INSERT: &str = r#"["INSERT INTO t VALUES (random() % 1000) RETURNING a"]"#;
 
@@ -68,16 +68,12 @@ fn a_write_tag_that_no_node_would_send_is_answered() {
 
 #[test]
 fn a_key_that_cannot_take_effect_is_rejected() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "5"]);
-    let address = &nodes.addresses()[0];
-    for path in ["/db/execute", "/db/execute?queue", "/db/load"] {
-        let key = "Idempotency-Key: a\r\n";
-        let answer = ask_with(address, "POST", path, key, r#"["CREATE TABLE t (a)"]"#);
-        let text = answer.text().to_lowercase();
-        assert!(text.contains("idempotency"), "{answer:?}");
-    }
-    let tables = ask(address, "POST", "/db/query", r#"["SELECT * FROM t"]"#);
+    let (_directory, _nodes, address) = one_node();
+    let key = "Idempotency-Key: a\r\n";
+    let answer = ask_with(&address, "POST", "/db/load", key, "CREATE TABLE t (a);");
+    let text = answer.text().to_lowercase();
+    assert!(text.contains("idempotency"), "{answer:?}");
+    let tables = ask(&address, "POST", "/db/query", r#"["SELECT * FROM t"]"#);
     assert!(tables.text().contains("no such table"), "{tables:?}");
 }
 

@@ -1,9 +1,8 @@
 //! Table rebuilds whose statements each run in another session.
 
-use ringlite_tests::nodes::{Nodes, wait_until};
 use serde_json::{Value, json};
 
-use super::{PROGRAM, ask, leader_and_follower, one_node, results, three_nodes, values};
+use super::{ask, leader_and_follower, one_node, results, three_nodes, values};
 
 const OFF: &str = "PRAGMA foreign_keys=OFF;";
 const ON: &str = "PRAGMA foreign_keys = 1";
@@ -216,29 +215,4 @@ fn without_a_mark_a_drop_cascades_as_in_sqlite() {
     assert!(request(OFF).to_string().contains("has no effect here"));
     run(&address, &[CREATE, FILL, DROP]);
     assert_eq!(books(&address), 0);
-}
-
-#[test]
-fn below_format_level_9_a_lone_pragma_fails() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "8"]);
-    let address = &nodes.addresses()[0];
-    family(address, "RESTRICT");
-    run(address, &[OFF]);
-    // The leader of another node could be of the previous release.
-    nodes.join();
-    nodes.wait_for_roles([1, 1, 0]);
-    let (_, follower) = leader_and_follower(&nodes);
-    wait_until("the follower knows the level", || {
-        let error = error_of(&follower, OFF);
-        error.contains("level 9").then_some(()).ok_or(error)
-    });
-    family(address, "CASCADE");
-    for form in [Form::Execute, Form::LeftOpen] {
-        assert!(send(address, form, OFF).unwrap_err().contains("level 9"));
-    }
-    assert_eq!(tables(address), json!([["author"], ["book"]]));
-    let script = [OFF, CREATE, FILL, DROP, RENAME, ON].join(";");
-    assert_eq!(send(address, Form::Sequence, &script), Ok(()));
-    assert_eq!(books(address), 2);
 }

@@ -1,4 +1,4 @@
-//! The very first requests to a cluster, whose log starts at the lowest format level.
+//! The very first requests to a cluster.
 
 use std::net::TcpStream;
 use std::thread;

@@ -150,30 +150,23 @@ fn writes_queued_while_the_leader_is_frozen_go_to_the_next_one() {
 }
 
 #[test]
-fn without_write_ids_wait_reports_once_that_the_leader_died_with_an_earlier_write() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "5"]);
-    nodes.join();
-    nodes.join();
-    nodes.wait_for_roles([3, 0, 0]);
-    let (leader, follower) = leader_and_follower(&nodes);
-    create_table(&follower);
-    // The first statement shows that the leader has the request.
+fn wait_reports_once_that_an_earlier_write_has_an_unknown_outcome() {
+    let (_directory, _nodes, address) = one_node();
+    create_table(&address);
+    // It times out after its first commit.
     let write = json!(["CREATE TABLE started (a)", ENDLESS]);
-    results(&follower, "/db/execute?queue", &write);
-    queue_inserts(&follower);
-    wait_until_started(&follower);
-    nodes.kill(leader);
+    results(&address, "/db/execute?queue&db_timeout=2s", &write);
+    queue_inserts(&address);
     // The loss is reported also to a `wait` that comes after the queue has emptied.
     wait_until("the other writes have run", || {
-        let counts = values(&follower, COUNTS);
+        let counts = values(&address, COUNTS);
         let is_complete = counts == json!([[QUEUED, QUEUED]]);
         is_complete.then_some(()).ok_or_else(|| counts.to_string())
     });
-    let failed = flush(&follower);
+    let failed = flush(&address);
     assert_eq!(failed.status, 409, "{failed:?}");
     assert!(failed.text().contains("outcome is unknown"), "{failed:?}");
-    assert_eq!(flush(&follower).status, 200);
+    assert_eq!(flush(&address).status, 200);
 }
 
 #[test]

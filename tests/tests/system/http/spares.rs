@@ -25,7 +25,7 @@ fn a_spare_knows_the_format_level_and_the_members() {
         let is_ok = answer.status == 200 && !answer.text().contains("error");
         is_ok.then_some(()).ok_or_else(|| answer.text().to_owned())
     };
-    wait_until("the format level", || pipeline("CREATE TABLE t (a)"));
+    wait_until("the first write", || pipeline("CREATE TABLE t (a)"));
     pipeline("CREATE TABLE t (a)").unwrap();
     pipeline("PRAGMA foreign_keys = OFF").unwrap();
     for _ in 0..2 {

@@ -297,8 +297,9 @@ fn a_failed_run_releases_its_lock_and_repeats_no_committed_part() {
     });
 }
 
+/// Version 0.3.0 has stored a time in its claims, and not an owner.
 #[test]
-fn a_run_waits_for_the_claim_of_version_0_3() {
+fn a_claim_with_a_time_is_dirty_until_it_is_completed() {
     block_on(async {
         let pool = RinglitePool::connect(":memory:").await.unwrap();
         let migrator = migrator(&["CREATE TABLE t (n)"]);
@@ -306,14 +307,12 @@ fn a_run_waits_for_the_claim_of_version_0_3() {
         pool.execute("UPDATE _sqlx_migrations SET success = 0")
             .await
             .unwrap();
-        let mut run = pin!(migrator.run(&pool));
-        tokio::time::timeout(Duration::from_millis(500), &mut run)
-            .await
-            .unwrap_err();
+        let dirty = migrator.run(&pool).await;
+        assert!(matches!(dirty, Err(MigrateError::Dirty(1))), "{dirty:?}");
         pool.execute("UPDATE _sqlx_migrations SET success = 1")
             .await
             .unwrap();
-        run.await.unwrap();
+        migrator.run(&pool).await.unwrap();
     });
 }
 

@@ -155,7 +155,9 @@ fn nothing_commits_after_an_error_has_rolled_the_transaction_back() {
         insert(&mut inner, 2).await.unwrap_err();
         drop(inner);
         let error = insert(&mut outer, 3).await.unwrap_err();
-        assert!(RingliteError::of(&error).unwrap().is_retryable(), "{error}");
+        let error = RingliteError::of(&error).unwrap();
+        let cause: &ringlite::Error = error.inner();
+        assert!(error.is_retryable() && cause.is_retryable(), "{error}");
         outer.commit().await.unwrap_err();
         let mut next = pool.begin().await.unwrap();
         insert(&mut next, 4).await.unwrap();

@@ -59,8 +59,7 @@ fn a_stored_result_needs_the_permissions_of_its_request() {
         (&["INSERT INTO log VALUES (1) RETURNING 98764"], ""),
         (&["SELECT 98764", "SELECT * FROM missing", LOG], ""),
     ];
-    // Level 8 stores no user with a result, as earlier versions did.
-    let guarded = with_two_databases(&["--format-level-max", "8"]);
+    let guarded = with_two_databases(&[]);
     let first = REQUESTS.map(|(statements, _)| send(&guarded, "ada", statements));
     assert!(first.iter().all(|it| it.contains("98764")), "{first:?}");
     for database in ["app.other", "app"] {

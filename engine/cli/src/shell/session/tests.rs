@@ -116,6 +116,7 @@ fn rows_of(value: i64, complete: bool) -> Response {
     let columns = [Column {
         name: "a".into(),
         kind: ColumnKind::Plain,
+        declared_type: None,
     }]
     .into_iter()
     .collect();

@@ -93,7 +93,7 @@ fn needed(request: &Request) -> Needed<'_> {
         | Request::Status
         | Request::StatusWithTotals
         | Request::Databases
-        | Request::Pool(_)
+        | Request::Session(_)
         | Request::LogIn { .. }
         | Request::ActFor { .. } => Needed::Known,
         // A new request is denied to most users until it is listed here.
@@ -128,8 +128,8 @@ impl Caller {
         Self { account, kind }
     }
 
-    /// Whether it may pool sessions. Their write ids reveal the results of other users' writes.
-    pub(super) fn may_pool(self, users: &Users) -> bool {
+    /// Whether it may open a follower's link, whose write ids reveal other users' results.
+    pub(super) fn may_link_as_member(self, users: &Users) -> bool {
         self.kind == Kind::Member || !users.has_any()
     }
 

@@ -94,12 +94,10 @@ impl ClientConnection {
         reply: &ringlite_replica::Result<Reply>,
         report: Option<SessionReport>,
     ) {
-        let has_trailer = self.sends_trailers && !matches!(reply, Ok(Reply::Opened));
-        if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
-            let has_state = session.has_state();
+        if self.sends_trailers && !matches!(reply, Ok(Reply::Opened)) {
             self.trailer = Some(Trailer {
-                position,
-                has_state,
+                position: self.shard.handle().positions.newest(),
+                has_state: session.has_state(),
                 report: report.filter(|_| self.sends_reports),
             });
         }

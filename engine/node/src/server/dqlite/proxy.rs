@@ -2,18 +2,17 @@
 //!
 //! A dqlite client knows one leader, that of the first shard. If another node leads the shard of
 //! its database, its session runs there, over that shard's link. A DUMP, which needs no OPEN, is
-//! relayed on a connection of its own. So is a whole session, byte by byte, if that node runs a
-//! release without links. Ringlite's own clients connect to the shard's leader themselves.
+//! relayed on a connection of its own. Ringlite's own clients connect to the shard's leader
+//! themselves.
 
 use std::time::Duration;
 
-use futures_lite::{AsyncReadExt as _, future};
+use futures_lite::AsyncReadExt as _;
 use ringlite_replica::{Error, NodeAddress};
 
+use super::ClientConnection;
 use super::forwarding::Forwarding;
-use super::{ClientConnection, Ended};
 use crate::server::admission;
-use crate::shard::link::Path;
 use ringlite_protocol::{
     FRAME_HEADER_BYTES, FailureCode, FrameHeader, OPEN_NO_PROXY, PROTOCOL_LEGACY, PROTOCOL_VERSION,
     Request, Response,
@@ -23,9 +22,7 @@ use ringlite_runtime::tls::Stream;
 
 /// How long the other node may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most bytes that are relayed in one step.
-const RELAYED_BYTES: usize = 16 << 10;
-/// The same for a single response. The client's write timeout applies to each chunk.
+/// The most bytes of a response that are relayed in one step, within the client's write timeout.
 const RESPONSE_CHUNK_BYTES: usize = 256 << 10;
 /// How long the other node may take for one chunk of a response.
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
@@ -51,48 +48,30 @@ impl ClientConnection {
     }
 
     /// Serves such a request through the leader of the shard.
-    pub(super) async fn proxy(&mut self, request: Request) -> std::io::Result<Option<Ended>> {
-        if let Request::Open { .. } = request
-            && let Path::Link(connection) = self.shard.handle().link.connected().await
-        {
-            self.forwarding = Some(Forwarding::Opening(connection));
+    pub(super) async fn proxy(&mut self, request: Request) -> std::io::Result<()> {
+        if let Request::Open { .. } = request {
+            // Without a link, the replica reports that this node is not the leader.
+            let link = self.shard.handle().link.connection();
+            self.forwarding = link.map(Forwarding::Opening);
             self.handle(request).await?;
             self.forwarding
                 .take_if(|at| matches!(at, Forwarding::Opening(_)));
-            return Ok(None);
+            return Ok(());
         }
         let _place = match self.gateway.handoff.admission.add_client() {
             Ok(place) => place,
             Err(reason) => {
                 let rejection = Response::failure(FailureCode::Busy, reason);
-                return self.write(rejection).await.map(|()| None);
+                return self.write(rejection).await;
             }
         };
-        let mut upstream = None;
         if let Some(leader) = self.shard.leader() {
             match self.send_to_leader(&leader, &request).await {
-                Ok(stream) => upstream = Some(stream),
+                Ok(upstream) => return self.relay_response(&upstream).await,
                 Err(error) => debug!("cannot proxy a client to {leader}: {error}"),
             }
         }
-        match (upstream, &request) {
-            (Some(upstream), Request::Open { .. }) => {
-                let requests = copy(&self.stream, &upstream, || self.has_current_password());
-                future::or(requests, copy(&upstream, &self.stream, || true)).await?;
-                return Ok(Some(Ended::Left));
-            }
-            (Some(upstream), _) => self.relay_response(&upstream).await?,
-            // The replica reports that this node is not the leader.
-            (None, Request::Open { .. }) => self.handle(request).await?,
-            (None, _) => self.write_not_leader().await?,
-        }
-        Ok(None)
-    }
-
-    /// The leader ties the connection to the password that it knows, which can be a newer one than
-    /// this node has checked. So this node ends the connection once it learns of the change.
-    fn has_current_password(&self) -> bool {
-        (self.gateway.shards.users()).has_current_password(self.caller.account)
+        self.write_not_leader().await
     }
 
     async fn write_not_leader(&mut self) -> std::io::Result<()> {
@@ -129,7 +108,7 @@ impl ClientConnection {
         }
     }
 
-    /// Connects to the leader and sends it a request; after an OPEN, also what has arrived since.
+    /// Connects to the leader and sends it a request.
     async fn send_to_leader(
         &self,
         leader: &NodeAddress,
@@ -137,18 +116,7 @@ impl ClientConnection {
     ) -> std::io::Result<Stream> {
         let version = self.version();
         let mut bytes = version.to_le_bytes().to_vec();
-        if let Request::Open { name, flags, vfs } = request {
-            // With this flag the other node does not proxy again, even if the leader has changed.
-            let open = Request::Open {
-                name: name.clone(),
-                flags: flags | OPEN_NO_PROXY,
-                vfs: vfs.clone(),
-            };
-            open.encode(&mut bytes).map_err(std::io::Error::other)?;
-            bytes.extend_from_slice(self.incoming.rest());
-        } else {
-            request.encode(&mut bytes).map_err(std::io::Error::other)?;
-        }
+        request.encode(&mut bytes).map_err(std::io::Error::other)?;
         if self.incoming.has_typed_errors {
             FrameHeader::announce_typed_errors(&mut bytes[size_of_val(&version)..]);
         }
@@ -182,21 +150,6 @@ impl ClientConnection {
         match response == expected {
             true => Ok(()),
             false => Err(std::io::Error::other("it rejected this node's credentials")),
-        }
-    }
-}
-
-/// Copies from one connection to the other, until the input ends or that is no longer allowed.
-async fn copy(
-    mut from: &Stream,
-    to: &Stream,
-    is_allowed: impl Fn() -> bool,
-) -> std::io::Result<()> {
-    let mut bytes = vec![0; RELAYED_BYTES];
-    loop {
-        match from.read(&mut bytes).await? {
-            read if read > 0 && is_allowed() => to.write_all(&bytes[..read]).await?,
-            _ => return Ok(()),
         }
     }
 }

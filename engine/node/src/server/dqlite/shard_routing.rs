@@ -24,7 +24,7 @@ use crate::server::Gateway;
 use crate::server::admission::Place;
 use crate::server::handoff::MovedConnection;
 use crate::shard::commands::ShardCommand;
-use ringlite_protocol::{Dialect, FailureCode, PoolRequest, Request};
+use ringlite_protocol::{Dialect, FailureCode, Request, SessionRequest};
 use ringlite_runtime::tls::{Detached, Stream};
 
 /// A session whose connection may be on another shard.
@@ -101,7 +101,7 @@ pub(crate) async fn resume(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std
         dialect: moved.dialect,
         place: moved.place,
         caller: moved.caller,
-        pool: Default::default(),
+        tag: None,
         pipeline: moved.pipeline,
         forwarding: moved.forwarding,
     };
@@ -127,7 +127,6 @@ impl ClientConnection {
         let time = self.shard.handle().readers.read_time();
         self.stream.set_write_timeout(Some(time));
         let ended = self.run(first).await;
-        self.leave_pool();
         let here = self.here();
         let continues = matches!(ended, Ok(Ended::Elsewhere { .. }));
         let restores_here = self.restores.is_some_and(|at| at.shard == here.shard);
@@ -230,7 +229,7 @@ impl ClientConnection {
             Request::Backup { database, .. }
             | Request::Digest { database, .. }
             | Request::Read { database, .. }
-            | Request::Pool(PoolRequest::OpenClientLink { database })
+            | Request::Session(SessionRequest::OpenClientLink { database })
             | Request::LeaderOf { database } => shard_of(database, place.count),
             Request::Prepare { .. }
             | Request::Execute { .. }
@@ -238,17 +237,16 @@ impl ClientConnection {
             | Request::Query { .. }
             | Request::QuerySql { .. }
             | Request::Finalize { .. }
-            | Request::Pool(PoolRequest::LogPosition | PoolRequest::Tag(_))
+            | Request::Session(SessionRequest::LogPosition | SessionRequest::Tag(_))
             | Request::Interrupt { .. } => at_home,
             // These continue a restore.
             Request::RestoreChunk { .. } | Request::FinishRestore => {
                 self.restores.map_or(here, |restores| restores.shard)
             }
-            Request::Pool(PoolRequest::Open(pool) | PoolRequest::UseSession { pool, .. }) => {
-                pool.shard.min(place.count - 1)
+            Request::Session(SessionRequest::OpenLink { shard, .. }) => {
+                (*shard).min(place.count - 1)
             }
-            Request::Pool(PoolRequest::OpenLink { shard, .. }) => (*shard).min(place.count - 1),
-            Request::Client { .. } | Request::Pool(PoolRequest::CloseSession(_)) => here,
+            Request::Client { .. } => here,
             _ => 0,
         };
         (wanted != here).then_some(wanted)

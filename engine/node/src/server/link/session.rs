@@ -251,7 +251,7 @@ impl Session {
         }
         let place = gateway.handoff.admission.add_client();
         let place = place.map_err(|why| format!("the leader reports: {why}"));
-        let place = place.map_err(|why| Error::from_released_text(Some(ffi::SQLITE_BUSY), why))?;
+        let place = place.map_err(|why| Error::of_untyped(ffi::SQLITE_BUSY, why))?;
         self.options.set(options_of(open.flags, account));
         self.sends_reports.set(open.flags & OPEN_REPORT != 0);
         let create = open.flags & OPEN_EXISTING == 0 && permissions.has(Permissions::CREATE);
@@ -389,8 +389,7 @@ impl Session {
             has_state: shard.with_sql(|sql| sql.has_state(self.id)),
             has_open_failed: false,
             has_ended,
-            is_guarded: true,
-            index: (shard.handle().positions.newest()).map_or(0, |position| position.index()),
+            index: shard.handle().positions.newest().index(),
             report: None,
         }
     }

@@ -9,8 +9,8 @@ use futures_lite::{AsyncReadExt as _, FutureExt as _, future};
 use ringlite_client::link::LinkEnd;
 use ringlite_protocol::link::{Link, Patience, Side};
 use ringlite_protocol::{
-    FRAME_HEADER_BYTES, FailureCode, FrameHeader, PROTOCOL_VERSION, PoolRequest, Principal,
-    Request, Response,
+    FRAME_HEADER_BYTES, FailureCode, FrameHeader, PROTOCOL_VERSION, Principal, Request, Response,
+    SessionRequest,
 };
 use ringlite_raft::NodeId;
 use ringlite_replica::{Error, NodeAddress};
@@ -40,8 +40,6 @@ pub(super) struct Dialer {
 /// The leader's response to the handshake.
 enum Verdict {
     Accepted,
-    /// It runs a release without links.
-    Released,
     /// It has too many clients, or does not accept this node's certificate.
     Rejected(Error),
 }
@@ -53,7 +51,6 @@ pub struct Connection {
     pub(super) leader: NodeAddress,
     leadership: Arc<Leadership>,
     positions: Arc<Positions>,
-    first_term: u64,
     verdict: OnceLock<Verdict>,
     sessions: AtomicU64,
 }
@@ -74,12 +71,12 @@ impl LinkEnd for Connection {
     fn rejection(&self) -> Option<&Error> {
         match self.verdict.get()? {
             Verdict::Rejected(error) => Some(error),
-            _ => None,
+            Verdict::Accepted => None,
         }
     }
 
     fn acknowledge(&self, index: u64) {
-        self.positions.acknowledge(Some(index));
+        self.positions.raise(index);
     }
 }
 
@@ -91,21 +88,12 @@ impl Connection {
     ) -> Self {
         Self {
             link: Link::new(Side::Follower),
-            first_term: leadership.term(),
             verdict: OnceLock::new(),
             sessions: AtomicU64::new(1),
             leader,
             leadership: Arc::clone(leadership),
             positions: Arc::clone(positions),
         }
-    }
-
-    pub(super) fn is_connecting(&self) -> bool {
-        self.verdict.get().is_none() && self.link.is_open()
-    }
-
-    pub(super) fn is_released_in(&self, term: u64) -> bool {
-        term == self.first_term && matches!(self.verdict.get(), Some(Verdict::Released))
     }
 
     /// Connects, and serves the link until it ends.
@@ -118,7 +106,7 @@ impl Connection {
             let verdict = with_timeout(CONNECT_TIME_MAX, handshake(&stream, dialer)).await?;
             match self.verdict.get_or_init(|| verdict) {
                 Verdict::Accepted => transport::exchange(&self.link, &stream, &[], drop).await,
-                Verdict::Released | Verdict::Rejected(_) => Ok(()),
+                Verdict::Rejected(_) => Ok(()),
             }
         };
         if let Err(error) = served.or(self.end_with_leadership()).await {
@@ -161,14 +149,14 @@ impl Connection {
     }
 }
 
-/// A link begins as a connection of dqlite's protocol, which every release understands.
+/// A link begins as a connection of dqlite's protocol.
 async fn handshake(stream: &Stream, dialer: &Dialer) -> io::Result<Verdict> {
     let (shard, node) = (dialer.shard, dialer.node.0);
     let principal = Principal::Node;
     let introduction = stream
         .is_protected()
         .then_some(Request::ActFor { principal });
-    let open = Request::Pool(PoolRequest::OpenLink { shard, node });
+    let open = Request::Session(SessionRequest::OpenLink { shard, node });
     let mut bytes = PROTOCOL_VERSION.to_le_bytes().to_vec();
     for request in introduction.into_iter().chain([open]) {
         request.encode(&mut bytes).map_err(io::Error::other)?;
@@ -176,14 +164,11 @@ async fn handshake(stream: &Stream, dialer: &Dialer) -> io::Result<Verdict> {
         let Response::Failure { code, message } = read_response(stream).await? else {
             continue;
         };
-        return match code {
-            _ if code == FailureCode::Parse as u64 => Ok(Verdict::Released),
-            _ if code == FailureCode::NotLeader as u64 => Err(io::Error::other(message)),
-            _ => {
-                let code = i32::try_from(code).ok();
-                Ok(Verdict::Rejected(Error::from_released_text(code, message)))
-            }
-        };
+        if code == FailureCode::NotLeader as u64 {
+            return Err(io::Error::other(message));
+        }
+        let code = i32::try_from(code).unwrap_or(1);
+        return Ok(Verdict::Rejected(Error::of_untyped(code, message)));
     }
     Ok(Verdict::Accepted)
 }

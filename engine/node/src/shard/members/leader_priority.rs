@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_client::{Client, ClientOptions};
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::NodeId;
 use ringlite_replica::Replica;
 use ringlite_replica::request::{MemberRequest, Request, SessionOptions};
 use ringlite_runtime::executor;
@@ -12,7 +12,7 @@ use ringlite_runtime::executor;
 use crate::shard::Shard;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// A new cluster needs a moment to elect a leader and to reach the format level.
+/// A new cluster needs a moment to elect a leader.
 const WARN_AFTER_ATTEMPTS: u32 = 100;
 
 impl Shard {
@@ -22,11 +22,7 @@ impl Shard {
         while let Err(reason) = self.send_leader_priority(priority).await {
             attempts = attempts.saturating_add(1);
             if attempts == WARN_AFTER_ATTEMPTS {
-                warn!(
-                    "--leader-priority is not in effect yet: {reason}; it needs a leader, and \
-                     format level {} on all members",
-                    FormatLevel::UNATTENDED
-                );
+                warn!("--leader-priority is not in effect yet: {reason}");
             }
             let factor = if attempts < WARN_AFTER_ATTEMPTS {
                 1

@@ -17,8 +17,7 @@ pub struct Arrival {
     head: SnapshotHead,
     staging: Staging,
     received_bytes: u64,
-    /// `None` if the leader sends plain chunks only.
-    own: Option<LocalBlocks>,
+    own: LocalBlocks,
 }
 
 /// The result of processing a frame.
@@ -34,14 +33,14 @@ pub enum Progress {
 impl Arrival {
     /// Continues the earlier transfer of this snapshot, or starts over. Also returns the response
     /// to the offer. `blocks_ahead` is the number of its own blocks that the member hashes ahead of
-    /// the transfer, or `None` if the leader does not understand hashes.
+    /// the transfer.
     ///
     /// # Errors
     /// A disk operation fails.
     pub fn begin(
         area: &StagingArea,
         head: SnapshotHead,
-        blocks_ahead: Option<usize>,
+        blocks_ahead: usize,
     ) -> Result<(Self, Vec<Frame>)> {
         let mut bytes = Vec::new();
         frame::put_head(&mut bytes, &head);
@@ -50,13 +49,12 @@ impl Arrival {
             Some(staging) if *staging.head() == bytes => staging,
             _ => area.begin(bytes).map_err(Error::other)?,
         };
-        let at = staging.position();
-        let response = blocks_ahead.map_or(Frame::Resume(at), |_| Frame::Compare(at));
+        let response = Frame::Compare(staging.position());
         let mut arrival = Self {
             head,
             staging,
             received_bytes: 0,
-            own: blocks_ahead.map(|blocks| LocalBlocks::new(area.databases(), blocks)),
+            own: LocalBlocks::new(area.databases(), blocks_ahead),
         };
         let frames = arrival.with_hashes(Some(response));
         Ok((arrival, frames))
@@ -87,15 +85,9 @@ impl Arrival {
             suffix,
         };
         let response = match frame {
-            Frame::Chunk {
-                file,
-                offset,
-                bytes,
-            } if (file, offset) == (at.file, at.offset) => self.write(staged, &bytes),
             Frame::Delta(delta) if delta.at == at => {
-                let own = self.own.as_ref().ok_or_else(out_of_sequence)?;
                 let block_bytes = delta::block_bytes(database.page_size);
-                let bytes = delta.expand(block_bytes, |at| own.get(at))?;
+                let bytes = delta.expand(block_bytes, |at| self.own.get(at))?;
                 self.write(staged, &bytes)
             }
             Frame::FileEnd { file, bytes } if (file, bytes) == (at.file, at.offset) => {
@@ -125,9 +117,7 @@ impl Arrival {
     /// The response, followed by the hashes that are due.
     fn with_hashes(&mut self, response: Option<Frame>) -> Vec<Frame> {
         let mut frames = Vec::from_iter(response);
-        if let Some(own) = &mut self.own {
-            frames.extend(own.advance(&self.head, self.staging.position()));
-        }
+        frames.extend(self.own.advance(&self.head, self.staging.position()));
         frames
     }
 

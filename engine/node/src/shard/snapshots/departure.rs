@@ -7,7 +7,6 @@ use std::io::Result;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use ringlite_replica::SnapshotHead;
 use ringlite_runtime::lock;
 use ringlite_vfs::Database;
@@ -24,17 +23,12 @@ use ringlite_peers::frame::{CHUNK_BYTES_MAX, Frame};
 pub struct Departure {
     at: Position,
     window: Window,
-    /// `None` if the member accepts plain chunks only.
-    member: Option<MemberHashes>,
-    /// Shared with the current slice, which is encoded on another thread.
-    compressor: Arc<Mutex<Compressor>>,
-}
-
-/// The hashes of the member's blocks that the transfer has not passed yet.
-struct MemberHashes {
+    /// The hashes of the member's blocks that the transfer has not passed yet.
     hashes: BTreeMap<Position, BlockHash>,
     /// The member has sent all hashes before this position.
-    end: Position,
+    hashes_end: Position,
+    /// Shared with the current slice, which is encoded on another thread.
+    compressor: Arc<Mutex<Compressor>>,
 }
 
 /// The part of a file to read for the next frame.
@@ -48,24 +42,20 @@ pub struct Slice {
     compressor: Arc<Mutex<Compressor>>,
     block_bytes: usize,
     literal_bytes_max: usize,
-    hashes: Option<Vec<BlockHash>>,
+    hashes: Vec<BlockHash>,
 }
 
 impl Departure {
     /// Starts from the member's response to the offer; `None` if that is not a position.
     pub fn begin(response: &Frame) -> Option<Self> {
-        let (at, member) = match *response {
-            Frame::Resume(at) => (at, None),
-            Frame::Compare(end) => {
-                let hashes = BTreeMap::new();
-                (end, Some(MemberHashes { hashes, end }))
-            }
-            _ => return None,
+        let Frame::Compare(at) = *response else {
+            return None;
         };
         Some(Self {
             at,
             window: Window::new(),
-            member,
+            hashes: BTreeMap::new(),
+            hashes_end: at,
             compressor: Arc::default(),
         })
     }
@@ -86,29 +76,26 @@ impl Departure {
         frame: &Frame,
         now: Duration,
     ) -> Result<Option<Position>> {
-        match (frame, &mut self.member) {
-            (Frame::Received { bytes }, _) => {
+        match frame {
+            Frame::Received { bytes } => {
                 let staged = self.window.acknowledged(*bytes, now);
                 staged.map(Some).ok_or_else(out_of_sequence)
             }
-            (
-                Frame::Hashes {
-                    at,
-                    is_last,
-                    hashes,
-                },
-                Some(member),
-            ) if (member.end..=member.end.max(self.at)).contains(at) => {
+            Frame::Hashes {
+                at,
+                is_last,
+                hashes,
+            } if (self.hashes_end..=self.hashes_end.max(self.at)).contains(at) => {
                 let (database, _) = head.file(at.file).ok_or_else(out_of_sequence)?;
                 let block_bytes = delta::block_bytes(database.page_size);
                 let positions = (0..).map(|number| at.after(number * block_bytes));
-                member.hashes.extend(positions.zip(hashes.iter().copied()));
-                member.hashes = member.hashes.split_off(&self.at);
-                member.end = match is_last {
+                self.hashes.extend(positions.zip(hashes.iter().copied()));
+                self.hashes = self.hashes.split_off(&self.at);
+                self.hashes_end = match is_last {
                     true => at.next_file(),
                     false => at.after(hashes.len() * block_bytes),
                 };
-                let is_bounded = member.hashes.len() <= BLOCKS_AHEAD_MAX;
+                let is_bounded = self.hashes.len() <= BLOCKS_AHEAD_MAX;
                 is_bounded.then_some(None).ok_or_else(out_of_sequence)
             }
             _ => Err(out_of_sequence()),
@@ -119,29 +106,24 @@ impl Departure {
     pub fn next_slice(&mut self, head: &SnapshotHead, now: Duration) -> Option<Slice> {
         let at = self.at;
         let block_bytes = delta::block_bytes(head.file(at.file)?.0.page_size);
-        if self.member.as_ref().is_some_and(|member| member.end <= at) {
+        if self.hashes_end <= at {
             return None;
         }
         let literal_bytes_max = self.window.chunk_bytes(now)?;
-        let mut slice = Slice {
+        let positions = (0..REUSED_BLOCKS_MAX).map(|number| at.after(number * block_bytes));
+        let hashes = Vec::from_iter(positions.map_while(|at| self.hashes.get(&at).copied()));
+        Some(Slice {
             at,
-            bytes: CHUNK_BYTES_MAX.min(literal_bytes_max.next_multiple_of(block_bytes)),
+            bytes: match hashes.len() {
+                0 => CHUNK_BYTES_MAX.min(literal_bytes_max.next_multiple_of(block_bytes)),
+                blocks => blocks * block_bytes,
+            },
             block_bytes,
             literal_bytes_max,
             may_compress: true,
             compressor: Arc::clone(&self.compressor),
-            hashes: None,
-        };
-        if let Some(member) = &self.member {
-            let positions = (0..REUSED_BLOCKS_MAX).map(|number| at.after(number * block_bytes));
-            let hashes = positions.map_while(|at| member.hashes.get(&at).copied());
-            let hashes: Vec<_> = hashes.collect();
-            if !hashes.is_empty() {
-                slice.bytes = hashes.len() * block_bytes;
-            }
-            slice.hashes = Some(hashes);
-        }
-        Some(slice)
+            hashes,
+        })
     }
 
     /// Records a chunk that carries `file_bytes` in a frame of `wire_bytes`.
@@ -182,32 +164,17 @@ impl Slice {
             let rest = database.expected_file_bytes().saturating_sub(offset);
             read.resize(read.len().max(rest.min(self.bytes as u64) as usize), 0);
         }
-        let length = read.len();
-        match &self.hashes {
-            _ if read.is_empty() => {
-                let bytes = offset;
-                (Frame::FileEnd { file, bytes }, 0)
-            }
-            Some(hashes) => {
-                let limit = self.literal_bytes_max;
-                let is_corrupt = corruption_check(database);
-                let mut delta =
-                    Delta::new(self.at, &read, self.block_bytes, hashes, limit, is_corrupt);
-                if self.may_compress {
-                    delta.compress(&mut lock(&self.compressor));
-                }
-                let length = delta.bytes as usize;
-                (Frame::Delta(delta), length)
-            }
-            None => {
-                let bytes = Bytes::from(read);
-                let chunk = Frame::Chunk {
-                    file,
-                    offset,
-                    bytes,
-                };
-                (chunk, length)
-            }
+        if read.is_empty() {
+            let bytes = offset;
+            return (Frame::FileEnd { file, bytes }, 0);
         }
+        let (hashes, limit) = (&self.hashes, self.literal_bytes_max);
+        let is_corrupt = corruption_check(database);
+        let mut delta = Delta::new(self.at, &read, self.block_bytes, hashes, limit, is_corrupt);
+        if self.may_compress {
+            delta.compress(&mut lock(&self.compressor));
+        }
+        let length = delta.bytes as usize;
+        (Frame::Delta(delta), length)
     }
 }

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, Input, Replica, ShardPlace, SnapshotHead, SnapshotOutcome};
 use ringlite_vfs::Disk;
 
@@ -231,9 +231,8 @@ impl SnapshotReceiver {
         self.shards.set_warnings(&source, Vec::from_iter(warning));
     }
 
-    /// Receives a snapshot on a connection that a leader has opened, and has it installed. Both
-    /// nodes support the format `level`.
-    pub(in crate::shard) async fn receive(&self, mut stream: Stream, level: FormatLevel) {
+    /// Receives a snapshot on a connection that a leader has opened, and has it installed.
+    pub(in crate::shard) async fn receive(&self, mut stream: Stream) {
         let staging = Rc::clone(&self.staging);
         let Some(guard) = staging.lock().await else {
             return;
@@ -241,7 +240,7 @@ impl SnapshotReceiver {
         let ended = async {
             stream.set_read_timeout(Some(READ_TIMEOUT));
             stream.set_write_timeout(Some(READ_TIMEOUT));
-            match receive_all(self, &mut stream, &guard, level).await {
+            match receive_all(self, &mut stream, &guard).await {
                 Ok(last) => send(&mut stream, &[last]).await,
                 Err(error) => {
                     let reason = error.to_string();
@@ -292,7 +291,6 @@ async fn receive_all(
     receiver: &SnapshotReceiver,
     stream: &mut Stream,
     guard: &StagingGuard<'_>,
-    level: FormatLevel,
 ) -> Result<Frame> {
     let Frame::Offer(head) = Frame::read(stream).await? else {
         return Err(out_of_sequence());
@@ -310,7 +308,7 @@ async fn receive_all(
     }
     let (base, databases) = (head.base.index, databases_of(&head));
     let free_before = receiver.free_bytes();
-    let received = receive_offered(receiver, stream, guard, level, head).await;
+    let received = receive_offered(receiver, stream, guard, head).await;
     if received.as_ref().is_err_and(is_disk_full) {
         receiver.note_lack_of_space(base);
         receiver.begin_shortage(databases, free_before).await?;
@@ -322,14 +320,12 @@ async fn receive_offered(
     receiver: &SnapshotReceiver,
     stream: &mut Stream,
     guard: &StagingGuard<'_>,
-    level: FormatLevel,
     head: SnapshotHead,
 ) -> Result<()> {
     let area = receiver.area().clone();
     let base = head.base.index;
     let own_area = area.clone();
-    let blocks_ahead = (level >= FormatLevel::COMPRESSION).then_some(BLOCKS_AHEAD_MAX);
-    let begin = move || Arrival::begin(&own_area, head, blocks_ahead);
+    let begin = move || Arrival::begin(&own_area, head, BLOCKS_AHEAD_MAX);
     let (arrival, response) = executor::unblock_write(begin).await?;
     let at = arrival.position();
     let (file, offset) = (at.file, at.offset);

@@ -1,8 +1,7 @@
 //! Keeps a member without space for a snapshot from writing the same bytes again and again.
 //!
-//! Below format level 10 an offer does not state the size of its files, and they may grow during
-//! the transfer. So the member may only learn from a failed attempt that they do not fit. It then
-//! rejects offers until there is a reason to expect another outcome.
+//! The files may grow during the transfer, so the member may only learn from a failed attempt that
+//! they do not fit. It then rejects offers until there is a reason to expect another outcome.
 
 use std::time::{Duration, Instant};
 

@@ -59,7 +59,7 @@ impl Member {
         self.0.path().join("databases/app")
     }
 
-    fn begin(&self, blocks_ahead: Option<usize>) -> (Arrival, Vec<Frame>) {
+    fn begin(&self, blocks_ahead: usize) -> (Arrival, Vec<Frame>) {
         Arrival::begin(&StagingArea::in_shard(self.0.path()), head(), blocks_ahead).unwrap()
     }
 
@@ -73,7 +73,7 @@ impl Member {
     fn receive(
         &self,
         files: &[Vec<u8>; 2],
-        blocks_ahead: Option<usize>,
+        blocks_ahead: usize,
         frames_max: usize,
         meanwhile: impl Fn(&Path),
     ) -> usize {
@@ -113,7 +113,7 @@ impl Member {
     /// Receives a database completely, and returns the bytes that the leader sent.
     fn receive_all(&self, pages: Vec<u8>, meanwhile: impl Fn(&Path)) -> usize {
         let files = [pages, b"sums".to_vec()];
-        let sent_bytes = self.receive(&files, Some(BLOCKS_AHEAD_MAX), usize::MAX, meanwhile);
+        let sent_bytes = self.receive(&files, BLOCKS_AHEAD_MAX, usize::MAX, meanwhile);
         assert!(self.staged() == files);
         sent_bytes
     }
@@ -164,8 +164,6 @@ fn hashes_out_of_order_or_beyond_the_limit_are_rejected() {
         };
         departure.take(&head(), &frame, Duration::ZERO).is_ok()
     };
-    let mut plain = Departure::begin(&Frame::Resume(Position::default())).unwrap();
-    assert!(!take(&mut plain, 0, 0));
     let mut departure = Departure::begin(&Frame::Compare(Position::default())).unwrap();
     assert!(!take(&mut departure, 0, 1) && !take(&mut departure, 1, 0));
     assert!((0..BLOCKS_AHEAD_MAX).all(|block| take(&mut departure, 0, block)));
@@ -187,8 +185,8 @@ proptest! {
         files in [any_file(), any_file()],
         own in [any_file(), any_file()],
         connections in [
-            (prop::option::of(1..50_usize), 0..8_usize),
-            (prop::option::weighted(0.9, 1..50_usize), usize::MAX - 1..usize::MAX),
+            (1..50_usize, 0..8_usize),
+            (1..50_usize, usize::MAX - 1..usize::MAX),
         ],
     ) {
         let member = Member::with(&own[0]);

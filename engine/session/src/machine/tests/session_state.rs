@@ -11,7 +11,7 @@ const CHILD: &str = "INSERT INTO child VALUES (last_insert_rowid())";
 
 impl Client {
     fn plain() -> Self {
-        Self::new(AfterLoss::Autocommit, true)
+        Self::new(AfterLoss::Autocommit)
     }
 
     /// Sets the report of the next replies. The serial is also the last rowid.
@@ -122,7 +122,7 @@ fn the_state_of_a_transaction_is_lost_only_if_that_has_committed() {
         ("COMMIT", Some(Reply::Expired)),
     ] {
         for has_reports in [true, false] {
-            let mut client = Client::in_transaction(AfterLoss::Autocommit, true);
+            let mut client = Client::in_transaction(AfterLoss::Autocommit);
             client.reports(1, false, true);
             client.report.take_if(|_| !has_reports);
             client.succeed(CREATE, Open);

@@ -68,6 +68,25 @@ fn a_closure_returns_its_own_error_and_is_rolled_back() {
 }
 
 #[test]
+fn an_option_that_a_closure_has_rolled_back_does_not_reach_the_next_one() {
+    let cluster = Cluster::start();
+    let database = cluster.leader().database("app").unwrap();
+    let schema = "CREATE VIRTUAL TABLE f USING fts5 (body); INSERT INTO f VALUES ('apple')";
+    database.execute_batch(schema).unwrap();
+    let query = "SELECT body FROM f('apple') ORDER BY rank";
+    // The second closure only gets the same connection if it follows closely.
+    for _ in 0..20 {
+        let failed = database.write(|tx| {
+            tx.execute("INSERT INTO f (f, rank) VALUES ('rank', 'missing()')", ())?;
+            tx.query_as::<String>(query, ())
+        });
+        assert!(failed.unwrap_err().to_string().contains("missing"));
+        let found: Result<Vec<String>, Error> = database.write(|tx| tx.query_as(query, ()));
+        assert_eq!(found.unwrap(), ["apple"]);
+    }
+}
+
+#[test]
 fn a_closure_runs_again_after_a_leader_change_whatever_its_error_type() {
     let cluster = Cluster::start();
     let follower = cluster.followers()[0];

@@ -208,7 +208,9 @@ impl SqlSession {
     /// Whether another caller's transaction may follow on this connection. Application code that
     /// has had the `rusqlite::Connection` may have changed it in any way.
     pub(crate) fn is_reusable(&self) -> bool {
-        !self.was_exposed && !self.connection.has_own_state()
+        !self.was_exposed
+            && !self.connection.has_own_state()
+            && !self.connection.has_unsure_memory()
     }
 
     /// Calls `work` with the connection. The outer error is its panic.

@@ -83,9 +83,13 @@ impl SessionConnection {
     pub(super) fn is_at_rest(&self) -> bool {
         self.sqlite().is_autocommit()
             && self.has_no_snapshot()
-            && !self.watch().has_failed_comparison()
-            && !authorizer::has_configured_table(self.sqlite())
+            && !self.has_unsure_memory()
             && !self.is_ended()
+    }
+
+    /// Whether it may remember something that has failed, or was rolled back.
+    pub(super) fn has_unsure_memory(&self) -> bool {
+        self.watch().has_failed_comparison() || authorizer::has_configured_table(self.sqlite())
     }
 
     /// Whether a WAL rollback, or the removal of the database, has invalidated it.

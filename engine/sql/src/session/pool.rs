@@ -203,7 +203,7 @@ impl SqlSession {
             return IdleSession::Connected(self);
         }
         // What a closure has left is not for the next one.
-        if self.was_exposed || self.serves_closures && self.connection.has_own_state() {
+        if self.was_exposed || self.serves_closures && !self.is_reusable() {
             return IdleSession::Bare(self.session);
         }
         if !self.session.pool.is_shared() || self.connection.has_own_state() {
@@ -258,8 +258,9 @@ impl IdleSession {
     /// A session without state is reused for other clients. They must not inherit what its last one
     /// could do without: a `cache_size`, or an empty temporary database.
     pub(crate) fn for_new_client(self) -> Self {
-        let has_own_state = |it: &SqlSession| it.connection.has_own_state();
-        let mut session = match self.connected().is_some_and(has_own_state) {
+        let is_marked =
+            |it: &SqlSession| it.connection.has_own_state() || it.connection.has_unsure_memory();
+        let mut session = match self.connected().is_some_and(is_marked) {
             true => self.trim(),
             false => self,
         };

@@ -9,6 +9,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
 use super::connection::{Control, SessionConnection};
+use crate::authorizer;
 use crate::statement::renew_schema;
 
 const DEFENSIVE: DbConfig = DbConfig::SQLITE_DBCONFIG_DEFENSIVE;
@@ -54,8 +55,16 @@ impl SessionConnection {
     /// Precedes a check of integrity. FTS5 would check the structure that it has cached for an
     /// earlier query, and report later writes as corruption.
     pub(super) fn reconnect_virtual_tables(&self) -> Result<(), Error> {
+        let settings = authorizer::settings(self.sqlite());
+        // A schema may not load with another LIKE.
+        if settings.replaces_like() {
+            return Ok(());
+        }
         if !self.has_write_lock() && !self.writes_in(c"temp") {
             return self.internal().run("PRAGMA writable_schema = RESET");
+        }
+        if settings.is_query_only() {
+            return Ok(());
         }
         // After that PRAGMA, a rollback would no longer discard the transaction's schema.
         let databases = self.databases();

@@ -237,6 +237,27 @@ fn an_analyze_keeps_the_buffer_of_a_temporary_full_text_index() {
 }
 
 #[test]
+fn a_check_of_integrity_works_with_any_setting() {
+    for setup in [
+        "PRAGMA case_sensitive_like = ON",
+        "BEGIN IMMEDIATE; PRAGMA query_only = ON",
+    ] {
+        let (_directory, mut sql) = two_sessions();
+        write_as(
+            &mut sql,
+            OTHER,
+            "CREATE INDEX partial ON t (a) WHERE a LIKE 'x%'",
+        );
+        write_as(&mut sql, SESSION, setup);
+        assert_eq!(
+            first_value(&mut sql, SESSION, "PRAGMA integrity_check"),
+            "ok",
+            "{setup}"
+        );
+    }
+}
+
+#[test]
 fn an_option_of_a_full_text_index_does_not_outlast_its_rollback() {
     let (_directory, mut sql) = two_sessions();
     let schema = "CREATE VIRTUAL TABLE f USING fts5 (body); INSERT INTO f VALUES ('apple')";

@@ -1,7 +1,7 @@
 //! Runs an uploaded SQL script in batches, in one session, so that its size does not matter.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read as _, Seek as _};
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,6 +12,7 @@ use ringlite_replica::request::{
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
+use ringlite_runtime::text_file::TextFile;
 use ringlite_session::{BatchMemory, DedicatedSession};
 use ringlite_sql::memory::Reservation;
 use ringlite_syntax::dump_load::{
@@ -27,7 +28,7 @@ use super::requests::{RequestContext, database_of, json_response, status_of};
 use super::responses::{Response, plain};
 use super::scratch::ScratchFile;
 
-/// How much of the script is read at a time, and so about the size of a batch.
+/// The most text that one read of the script gives, and so the size of a large batch.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Runs the script up to its first error, if this node leads.
@@ -112,7 +113,9 @@ impl Load<'_> {
                 match self.execute(statement).await? {
                     Some(error) if is_environmental(&error) => return Err(error),
                     Some(_) if may_fail && self.session.in_transaction() => {}
-                    Some(error) if reader.ends_abruptly && self.is_truncation(&error).await? => {
+                    Some(error)
+                        if reader.script.is_at_end() && self.is_truncation(&error).await? =>
+                    {
                         return Err(truncated());
                     }
                     Some(error) => return Ok(Some(error)),
@@ -237,36 +240,21 @@ async fn read(mut reader: Box<Reader>) -> Result<(Box<Reader>, Option<Vec<Text>>
 
 /// Turns the file into texts to execute. It blocks.
 struct Reader {
-    script: ScriptFile<BufReader<File>>,
-    file_bytes: u64,
+    script: ScriptFile<TextFile<File>>,
     loader: DumpLoader,
     /// For a statement that is longer than a chunk.
     memory: Reservation,
     is_statement_complete: bool,
-    /// Whether the last read was at the end of the file, where only an unterminated statement
-    /// can be left.
-    ends_abruptly: bool,
 }
 
 impl Reader {
     fn open(file: &ScratchFile) -> Result<Box<Self>> {
-        const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-        let mut input = file.reopen()?;
-        if file.read(0, BYTE_ORDER_MARK.len())? == BYTE_ORDER_MARK {
-            input
-                .read_exact(&mut [0; BYTE_ORDER_MARK.len()])
-                .map_err(|error| unreadable(&error))?;
-        }
+        let text = TextFile::new(file.reopen()?, None).map_err(|error| unreadable(&error))?;
         Ok(Box::new(Self {
-            script: ScriptFile::new(
-                BufReader::with_capacity(CHUNK_BYTES, input),
-                STATEMENT_BYTES_MAX,
-            ),
-            file_bytes: file.bytes(),
+            script: ScriptFile::new(text, STATEMENT_BYTES_MAX),
             loader: DumpLoader::default(),
             memory: Reservation::default(),
             is_statement_complete: false,
-            ends_abruptly: false,
         }))
     }
 
@@ -277,8 +265,6 @@ impl Reader {
         }
         // Once as it is read, and once as it is executed.
         self.memory.grow(2 * CHUNK_BYTES)?;
-        let position = self.script.input().get_ref().stream_position();
-        self.ends_abruptly = position.map_err(|error| unreadable(&error))? == self.file_bytes;
         let Some(pieces) = self
             .script
             .next_pieces()

@@ -65,7 +65,7 @@ impl<R: Read> TextFile<R> {
         let mut line = start
             .iter()
             .take(line_bytes.map_or(usize::MAX, |it| it + 2));
-        if encoding.is_none() && line.any(|byte| *byte == 0) {
+        if line.any(|byte| *byte == 0) {
             return Err(invalid(format!(
                 "{NOT_TEXT}. Unpack a compressed file, save a workbook as CSV, and load a database \
                  with `ringlite restore`"
@@ -182,6 +182,7 @@ mod tests {
         assert_eq!(read(b"M\xfcller", 9, latin).unwrap(), "Müller");
         assert_eq!(read(b"\xef\xbb\xbf\xc3\xbc", 9, latin).unwrap(), "ü");
         assert_eq!(read(b"a\0", 9, Some(encoding_rs::UTF_16LE)).unwrap(), "a");
+        assert!(read(b"i\0d\0", 9, latin).is_err());
         let error = |bytes: &[u8]| read(bytes, 99, None).unwrap_err().to_string();
         assert!(error(b"\xff\xfea\0b").contains("UTF-16LE"));
         let others = [b"\xff\xfe\0\0a\0\0\0".into(), b"\x1f\x8b\x08\0".into()];

@@ -78,6 +78,11 @@ impl<R: BufRead> ScriptFile<R> {
         &self.input
     }
 
+    /// Whether the last read has found the end, where only an unterminated statement can be left.
+    pub fn is_at_end(&self) -> bool {
+        self.is_at_end
+    }
+
     /// Reads more input and returns the items that it completes. `None` after the end.
     pub fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
         if self.hides_text {

@@ -466,7 +466,9 @@ fn unused_configuration(
     let (path, profile) = super::credentials::configuration(variable)?;
     let region = profile.get("region").filter(|_| location.region.is_none());
     let region = region.and_then(|it| parse_region(it).ok());
-    let endpoint = (profile.get("endpoint_url")).filter(|_| location.endpoint.is_none());
+    let endpoint =
+        (profile.get(super::profile::S3_ENDPOINT)).or_else(|| profile.get("endpoint_url"));
+    let endpoint = endpoint.filter(|_| location.endpoint.is_none());
     let endpoint = endpoint.and_then(|it| parse_endpoint(it).ok());
     let used = bucket.base_url().origin().ascii_serialization();
     // Without the path style, the bucket is a part of the host name.

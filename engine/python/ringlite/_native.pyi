@@ -9,12 +9,14 @@ __all__ = [
     "Session",
     "Statement",
     "check_process",
+    "complete_statement",
     "end_block",
     "end_log",
     "free_addresses",
     "next_log_line",
     "sqlite_version",
     "start_log",
+    "tokens",
     "wait_for_change",
 ]
 

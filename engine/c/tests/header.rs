@@ -11,13 +11,13 @@ fn the_header_is_that_of_the_sources() {
         .generate()
         .unwrap();
     let path = root.join("include/ringlite.h");
-    if std::env::var_os("RINGLITE_WRITE_HEADER").is_some() {
+    if std::env::var_os("WRITE_HEADER").is_some() {
         made.write_to_file(&path);
     }
     let mut expected = Vec::new();
     made.write(&mut expected);
     assert!(
         std::fs::read(&path).unwrap() == expected,
-        "ringlite.h is out of date: RINGLITE_WRITE_HEADER=1 cargo test -p ringlite-c --test header"
+        "ringlite.h is out of date: WRITE_HEADER=1 cargo test -p ringlite-c --test header"
     );
 }

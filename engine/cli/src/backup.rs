@@ -260,6 +260,11 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         ClientError::NotRestorable { reason, .. } if reason.contains("inverted index") => rejected(
             reason + "; if that index is meant to differ from its content, pass --no-check",
         ),
+        ClientError::NotRestorable { reason, .. }
+            if reason.contains("SQLite") && reason.contains("header") =>
+        {
+            rejected(reason + "; if it is a SQL dump, save it as UTF-8")
+        }
         // The user does not know the temporary copy.
         ClientError::NotRestorable { reason, .. } => rejected(reason),
         error => error,

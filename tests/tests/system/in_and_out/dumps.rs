@@ -93,6 +93,8 @@ fn a_database_is_the_same_after_each_way() {
          $R backup $A restored restored.db",
     )
     .succeeded();
+    let unmarked = "iconv -f UTF-8 -t UTF-16LE ours.sql | $R restore $A wide -";
+    assert!(desk.run(unmarked).refusal().contains("save it as UTF-8"));
     let expected = answers(&desk, "first.db");
     for name in [
         "first-loaded",

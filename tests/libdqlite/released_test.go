@@ -19,9 +19,11 @@ func TestDirectoriesOfReleasedVersionsContinue(t *testing.T) {
 		c.check(err)
 		c.shell("rm -r 0 1 2 && tar --extract --gzip --xattrs --file '%s'", path)
 		c.committed = strings.Fields(c.shell("cat committed"))
-		for n := range c.nodes {
-			c.start(n, ringliteLibrary)
-		}
+		// A member that is gone does not keep the others from raising the format level.
+		c.start(0, ringliteLibrary)
+		c.start(1, ringliteLibrary)
+		c.waitForCommits(3, 0, 1)
+		c.start(2, ringliteLibrary)
 		c.waitForCommits(3, 0, 1, 2)
 		if members := c.verify(2); strings.Count(members, ":9001") != len(c.nodes) {
 			t.Fatalf("the members of %s are %s", archive, members)

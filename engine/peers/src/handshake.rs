@@ -305,7 +305,7 @@ impl Hello {
         };
         let level = version_min.saturating_sub(1);
         format!(
-            "{whose} version of Ringlite does not support format level {level}, which the cluster \
+            "{whose} version of Ringlite does not support format level {level}, which the other \
              needs (upgrade {outdated}, and omit --format-level-max)"
         )
     }

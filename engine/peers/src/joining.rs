@@ -125,8 +125,8 @@ pub async fn introduce(
     let request = introduction.request(identity);
     let mut leader = find_leader(nodes.to_vec(), transport.clone()).await?;
     if identity.cluster.is_none() {
-        let voters = [leader.address().to_owned()];
-        let checked = old_cluster::check(identity, &introduction.address, voters, transport).await;
+        let members = [leader.address().to_owned()];
+        let checked = old_cluster::check(identity, &introduction.address, members, transport).await;
         checked.map_err(|message| ClientError::Failure {
             code: SQLITE_ERROR,
             message,

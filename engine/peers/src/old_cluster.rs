@@ -17,7 +17,7 @@ use super::{hello, link};
 /// An application's function for connections has no timeout of its own.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Asks the other `voters` for their levels. It passes if none responds, or if one of them is
+/// Asks other `members` for their levels. It passes if none responds, or if one of them is
 /// upgraded or has a level that this version serves.
 ///
 /// # Errors
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn check(
     identity: &Identity,
     own_address: &str,
-    voters: impl IntoIterator<Item = String>,
+    members: impl IntoIterator<Item = String>,
     transport: &Transport,
 ) -> Result<(), String> {
     // Any node rejects the target 0, but states its versions in its response.
@@ -33,7 +33,7 @@ pub async fn check(
         address: own_address.to_owned(),
         ..hello(identity, NodeId(0), Purpose::Link)
     };
-    let probes = Vec::from_iter(voters.into_iter().map(|address| {
+    let probes = Vec::from_iter(members.into_iter().map(|address| {
         let (request, transport) = (request.clone(), transport.clone());
         executor::spawn(async move {
             let seed = Seed::at(&address);

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ringlite_tests::machine::last_release;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::upgrade::{End, Version, upgrade, upgrade_whole_cluster};
 use ringlite_tests::{certificates, process};
 
@@ -47,6 +48,23 @@ fn from_the_last_release_at_an_old_level_with_a_member_gone() {
         let nodes = tempfile::tempdir_in(directory.path()).unwrap();
         upgrade_whole_cluster(nodes.path(), versions, end);
     }
+}
+
+#[test]
+fn from_the_last_release_a_sole_voter_does_not_leave_its_old_standby_behind() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let held = ["--format-level-max", "9"];
+    let mut nodes = Nodes::start(&last_release(), directory.path(), &held);
+    nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
+    nodes.stop(0);
+    nodes.set_program(PROGRAM);
+    nodes.set_arguments(&[]);
+    nodes.restart(0);
+    wait_until("an exit", || {
+        nodes.has_exited(0).then_some(()).ok_or(String::new())
+    });
+    assert!(nodes.words(0).contains("is below format level 10"));
 }
 
 #[test]

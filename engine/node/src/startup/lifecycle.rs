@@ -500,10 +500,11 @@ async fn check_upgrade(
     if is_new || replica.format_level() >= FormatLevel::OLDEST_SERVED {
         return Ok(());
     }
-    let is_other_voter = |it: &Member| it.role == MemberRole::Voter && it.id.0 != identity.node;
-    let voters = replica.members().into_iter().filter(is_other_voter);
-    let (address, voters) = (&setup.introduction.address, voters.map(|it| it.address));
-    let checked = old_cluster::check(identity, address, voters, &setup.transport).await;
+    // A spare may have no log, so its versions say nothing about its cluster.
+    let has_other_log = |it: &Member| it.role.replicates() && it.id.0 != identity.node;
+    let others = replica.members().into_iter().filter(has_other_log);
+    let (address, others) = (&setup.introduction.address, others.map(|it| it.address));
+    let checked = old_cluster::check(identity, address, others, &setup.transport).await;
     checked.map_err(|reason| {
         // An application has long returned from starting its node, and may never ask for this.
         warn!("this node cannot start: {reason}");

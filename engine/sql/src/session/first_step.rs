@@ -89,10 +89,12 @@ impl SqlSession {
         &mut self,
         statement: &mut Statement,
         parameters: &[Value],
-        counts: SessionCounts,
+        mut counts: SessionCounts,
     ) -> Result<Step, Stop> {
         if statement.checks_integrity() {
             self.connection.reconnect_virtual_tables()?;
+            // They may have written their buffers.
+            counts = self.connection.counts();
         }
         for _ in 0..START_ATTEMPTS_MAX {
             self.connection.set_counts(counts);

@@ -237,6 +237,19 @@ fn an_analyze_keeps_the_buffer_of_a_temporary_full_text_index() {
 }
 
 #[test]
+fn a_check_of_integrity_keeps_the_total_of_a_full_text_write() {
+    let totals = ["SELECT 1", "PRAGMA quick_check"].map(|check| {
+        let (_directory, mut sql) = two_sessions();
+        write_as(&mut sql, OTHER, "CREATE VIRTUAL TABLE f USING fts5 (body)");
+        write_as(&mut sql, SESSION, "BEGIN; INSERT INTO f VALUES ('apple')");
+        first_value(&mut sql, SESSION, check);
+        write_as(&mut sql, SESSION, "COMMIT");
+        first_value(&mut sql, SESSION, "SELECT total_changes()")
+    });
+    assert_eq!(totals[0], totals[1]);
+}
+
+#[test]
 fn a_check_of_integrity_works_with_any_setting() {
     for setup in [
         "PRAGMA case_sensitive_like = ON",

@@ -74,16 +74,19 @@ fn an_option_that_a_closure_has_rolled_back_does_not_reach_the_next_one() {
     let schema = "CREATE VIRTUAL TABLE f USING fts5 (body); INSERT INTO f VALUES ('apple')";
     database.execute_batch(schema).unwrap();
     let query = "SELECT body FROM f('apple') ORDER BY rank";
-    // The second closure only gets the same connection if it follows closely.
-    for _ in 0..20 {
-        let failed = database.write(|tx| {
-            tx.execute("INSERT INTO f (f, rank) VALUES ('rank', 'missing()')", ())?;
-            tx.query_as::<String>(query, ())
-        });
-        assert!(failed.unwrap_err().to_string().contains("missing"));
-        let found: Result<Vec<String>, Error> = database.write(|tx| tx.query_as(query, ()));
-        assert_eq!(found.unwrap(), ["apple"]);
-    }
+    let take_turns = || {
+        for _ in 0..20 {
+            let failed = database.write(|tx| {
+                tx.execute("INSERT INTO f (f, rank) VALUES ('rank', 'missing()')", ())?;
+                tx.query_as::<String>(query, ())
+            });
+            assert!(failed.unwrap_err().to_string().contains("missing"));
+            let found: Result<Vec<String>, Error> = database.write(|tx| tx.query_as(query, ()));
+            assert_eq!(found.unwrap(), ["apple"]);
+        }
+    };
+    // A connection only passes to a closure that already waits.
+    std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(take_turns))));
 }
 
 #[test]

@@ -94,6 +94,12 @@ impl Subject for Embedded<'_> {
             Err(error @ (Error::NotLeader { .. } | Error::OutcomeUnknown)) => {
                 Err(Broken::Lost(error.to_string()))
             }
+            // A garbled statement may have gained a parameter, which SQLite takes as NULL.
+            Err(Error::Misuse { what, .. }) if what.contains("none was given") => {
+                let mut completed = statement.clone();
+                completed.parameters.push(Value::Null);
+                self.query(&completed)
+            }
             Err(error) => panic!("{}: {error:?}", statement.sql),
         }
     }

@@ -42,7 +42,8 @@ impl Scenario<'_> {
             None => self.generator.next_in_autocommit(accepts),
         };
         let is_aborted = !self.run(session, &statement)? && was_open;
-        self.acknowledge_abort(session, is_aborted)
+        // A COMMIT has ended the transaction for the client too.
+        self.acknowledge_abort(session, is_aborted && control != Some("COMMIT"))
     }
 
     /// A Hrana stream whose transaction an error has rolled back waits for a `ROLLBACK`.

@@ -33,11 +33,17 @@ impl Request {
         (has_written || only_reads).then_some(has_written)
     }
 
+    /// Whether the model shows if `last_insert_rowid()` has a value. A write to a full-text index
+    /// may set it to 0.
+    fn knows_rowid(&mut self) -> bool {
+        let has_index =
+            |it: &Statement| ["words", "search"].iter().any(|name| it.sql.contains(name));
+        self.model.connection().last_insert_rowid() != 0
+            || !(self.statements.iter()).any(|it| it.needs_write_lock() && has_index(it))
+    }
+
     fn add(&mut self, statement: Statement) {
-        // SQLite counts a command to a full-text index as an insert of the rowid 0.
-        let mut results = self.statements.iter().zip(&self.expected);
-        let has_inserted = self.model.connection().last_insert_rowid() != 0
-            || results.any(|(it, result)| it.sql.contains("'optimize'") && !has_failed(result));
+        let has_inserted = self.model.connection().last_insert_rowid() != 0;
         let has_written = self.has_written() == Some(true);
         let counters = [
             ("last_insert_rowid", has_inserted),
@@ -145,8 +151,11 @@ impl Scenario<'_> {
         let count = [1, 1, 1, 2, 3, 5][self.random.usize(..6)];
         while request.statements.len() < count && !request.is_aborted() {
             let knows_changes = request.has_written().is_some();
+            let knows_rowid = request.knows_rowid();
             let statement = self.generator.next(|it| {
-                (may_write || !it.needs_write_lock()) && (knows_changes || !it.calls("changes"))
+                (may_write || !it.needs_write_lock())
+                    && (knows_changes || !it.calls("changes"))
+                    && (knows_rowid || !it.calls("last_insert_rowid"))
             });
             let is_setting = statement.is_setting();
             request.add(statement);

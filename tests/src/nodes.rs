@@ -141,15 +141,13 @@ impl Nodes {
         let log = log.expect("a log can be written");
         let is_told = self.arguments.iter().any(|argument| argument == ELECTION);
         let steady = [ELECTION, "1s"];
+        // Old releases have another name for it.
+        let advertised = ["--advertise-address", &node.address];
         let child = Command::new(&self.program)
             .arg("serve")
             .arg(&node.data)
-            .args([
-                "--listen",
-                &node.listen,
-                "--advertise-address",
-                &node.address,
-            ])
+            .args(["--listen", &node.listen])
+            .args(advertised.iter().filter(|_| node.address != node.listen))
             .arg("--stop-with-parent")
             .args(["--cores", &(number % 2).to_string()])
             .args(&self.arguments)

@@ -19,7 +19,8 @@ pub(crate) fn tokens(sql: &str) -> Vec<(usize, &str)> {
 /// Whether the text ends with the semicolon of a complete statement, valid or not.
 #[pyfunction]
 pub(crate) fn complete_statement(statement: &str) -> PyResult<bool> {
-    let text = CString::new(statement)?;
+    // A `--` comment may end with the text.
+    let text = CString::new(format!("{statement}\n"))?;
     // SAFETY: the text is NUL-terminated, and SQLite only reads it.
     Ok(unsafe { ffi::sqlite3_complete(text.as_ptr()) } != 0)
 }

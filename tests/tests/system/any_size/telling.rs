@@ -46,7 +46,7 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
         &["--statement-timeout", "2s", "--busy-timeout", "1200ms"],
     );
     let [mut worker, mut other] = [(); 2].map(|()| open(&nodes, "app"));
-    let told = nodes.cluster(&["stop", "app"]);
+    let told = nodes.cluster(&["cancel", "app"]);
     assert!(told.refusal().contains("none was cancelled"), "{told:?}");
     thread::scope(|scope| {
         let working = scope.spawn(|| {
@@ -78,7 +78,7 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
     worker
         .execute(&format!("BEGIN; {}", fill("t", 20)), &[])
         .unwrap();
-    nodes.cluster(&["stop", "app"]).succeeded();
+    nodes.cluster(&["cancel", "app"]).succeeded();
     other.execute("INSERT INTO t VALUES (1)", &[]).unwrap();
     assert!(refusal(worker.execute("COMMIT", &[])).contains("an operator has stopped"));
     assert_eq!(rows(&mut worker), 1);

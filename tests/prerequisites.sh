@@ -1,11 +1,14 @@
 # shellcheck shell=bash
 # The tools that the tests need. `tests/run` and the scripts that it calls source this file.
 
+# The interpreter of all Python suites.
+export PYTHON=${PYTHON:-python$(<"$(dirname "${BASH_SOURCE[0]}")/../.python-version")}
+
 # A program or file, and the Debian package that provides it.
 PREREQUISITES=(
   cc:gcc c++:g++ git:git pkg-config:pkg-config /usr/include/sqlite3.h:libsqlite3-dev
   age:age ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
-  mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm
+  mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck
   /usr/share/zoneinfo/Europe/Berlin:tzdata chromium:chromium ps:procps faketime:faketime
   setpriv:util-linux /usr/include/raft.h:libraft-dev /usr/share/doc/libdqlite0/copyright:libdqlite0
   mkfs.xfs:xfsprogs mkfs.btrfs:btrfs-progs
@@ -18,7 +21,6 @@ install_packages() {
   for entry in "${PREREQUISITES[@]}"; do
     [[ -e ${entry%:*} ]] || command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}")
   done
-  python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
   if ((${#missing[@]} == 0)); then return; fi
   if ((EUID != 0)) || ! command -v apt-get >/dev/null; then
     echo "cannot install without root and apt-get: ${missing[*]}"

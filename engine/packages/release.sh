@@ -54,11 +54,8 @@ pack_archive() { $scripts/tar.sh "$built/ringlite" "$out"; }
 
 pack_deb() { $scripts/deb.sh "$built/ringlite" "$out"; }
 
-# CPython ends daemon threads with `pthread_exit`, which unwinds through the module with libgcc_s.
-# Zig would link LLVM's unwinder into the module, and that crashes on the state of another unwinder.
 pack_python() {
-  link_library ringlite_python cdylib "$work/module.so" \
-    -C "link-arg=$(cc -print-file-name=libgcc_s.so.1)"
+  link_library ringlite_python cdylib "$work/module.so"
   NATIVE_MODULE=$work/module.so engine/python/wheel.sh "$out"
 }
 

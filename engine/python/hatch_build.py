@@ -42,5 +42,5 @@ class NativeModule(BuildHookInterface):  # type: ignore[type-arg]
         build_data["extra_metadata"][str(notices)] = "THIRD-PARTY-NOTICES"
         glibc = elf_fact(repository, "glibc", module).replace(".", "_")
         machine = elf_fact(repository, "machine", module)
-        build_data["tag"] = f"cp310-abi3-manylinux_{glibc}_{machine}"
+        build_data["tag"] = f"cp314-abi3-manylinux_{glibc}_{machine}"
         build_data["pure_python"] = False

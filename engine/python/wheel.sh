@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the wheel for Python 3.10 and newer: wheel.sh DIRECTORY
+# Builds the wheel for Python 3.14 and newer: wheel.sh DIRECTORY
 # Prints the path of the wheel. PYTHON names an interpreter that has pip, by default python3. If
 # NATIVE_MODULE names a built libringlite_python.so, nothing is compiled.
 set -euo pipefail

@@ -38,7 +38,7 @@ django.setup()
 from polls.models import Choice, Question  # noqa: E402 - models need the settings
 
 # Daylight saving time began in New York half an hour earlier.
-MOMENT = datetime.datetime(2024, 3, 10, 7, 30, 15, 123456, datetime.timezone.utc)
+MOMENT = datetime.datetime(2024, 3, 10, 7, 30, 15, 123456, datetime.UTC)
 
 
 @pytest.fixture

@@ -13,9 +13,8 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "docs/examples"
 TIMEOUT_SECONDS = 60
@@ -23,7 +22,7 @@ TIMEOUT_SECONDS = 60
 _reservations: list[socket.socket] = []
 
 
-def until(what: str, probe: Callable[[], T | None]) -> T:
+def until[T](what: str, probe: Callable[[], T | None]) -> T:
     """Polls until the probe returns a true value. A server that is starting may raise OSError."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
@@ -88,7 +87,7 @@ class Cluster:
         self._options = ["--election-timeout", election_timeout, *options]
         self._joins = joins
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         for address in self.addresses:
             self._start(address)
         return self

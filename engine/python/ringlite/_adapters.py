@@ -1,11 +1,10 @@
 """Adapters, which convert parameters to SQLite's types."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ._errors import ProgrammingError
 
-_T = TypeVar("_T")
 _MISSING: Any = object()
 
 
@@ -18,7 +17,7 @@ adapters: dict[tuple[type, type], Callable[[Any], object]] = {}
 overridden_types: set[type] = set()
 
 
-def register_adapter(kind: type[_T], adapter: Callable[[_T], object], /) -> None:
+def register_adapter[T](kind: type[T], adapter: Callable[[T], object], /) -> None:
     """Makes all connections convert parameters of exactly this type with adapter."""
     if issubclass(kind, int | float | str | bytes | None):
         overridden_types.add(kind)

@@ -1,5 +1,7 @@
 """Access to part of a BLOB, with the interface of sqlite3.Blob."""
 
+from __future__ import annotations
+
 import operator
 import os
 from typing import TYPE_CHECKING, Any, overload
@@ -22,7 +24,7 @@ class Blob:
     """
 
     def __init__(
-        self, connection: "Connection", name: str, table: str, column: str, row: int, readonly: bool
+        self, connection: Connection, name: str, table: str, column: str, row: int, readonly: bool
     ) -> None:
         self._connection = connection
         self._table = f"{quoted(name)}.{quoted(table)}"
@@ -149,7 +151,7 @@ class Blob:
     # Iteration through __getitem__ would run one statement for each byte.
     __iter__ = None
 
-    def __enter__(self) -> "Blob":
+    def __enter__(self) -> Blob:
         self._check()
         return self
 

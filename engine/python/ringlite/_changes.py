@@ -2,7 +2,7 @@
 
 import math
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Literal
 
 from . import _codes, _native
@@ -66,11 +66,11 @@ class Changes:
         if batch is None:
             return None
         (cursor, original), transaction, milliseconds, last, changes = batch
-        time = datetime.fromtimestamp(milliseconds / 1000, timezone.utc)
+        time = datetime.fromtimestamp(milliseconds / 1000, UTC)
         converted = [Change(**it) for it in changes]
         return ChangeBatch(cursor, transaction, time, last, converted, original)
 
-    def __iter__(self) -> "Changes":
+    def __iter__(self) -> Changes:
         return self
 
     def __next__(self) -> ChangeBatch:

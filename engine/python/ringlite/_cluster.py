@@ -81,7 +81,7 @@ class Cluster:
             for node in self.nodes.values():
                 all_nodes.enter_context(node)
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:

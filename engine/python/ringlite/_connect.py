@@ -3,22 +3,22 @@
 from collections.abc import Callable
 from typing import Any, overload
 
-from ._connection import AnyConnection, Connection, ReadLevel
+from ._connection import Connection, ReadLevel
 from ._errors import ProgrammingError
 from ._open import MAIN
 from ._settings import Path, warn_if_address
 
 
 @overload
-def connect(
+def connect[C: Connection](
     directory: Path,
     database: str = MAIN,
     *,
     autocommit: bool | int = False,
     read_level: ReadLevel = "linearizable",
-    factory: Callable[..., AnyConnection],
+    factory: Callable[..., C],
     **options: Any,
-) -> AnyConnection: ...
+) -> C: ...
 @overload
 def connect(
     directory: Path,

@@ -5,13 +5,13 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, NoReturn, TypeVar, overload
+from typing import Any, Literal, NoReturn, Self, overload
 
 from . import _errors, _native, _process
 from ._blob import Blob
 from ._constants import LEGACY_TRANSACTION_CONTROL
 from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, Converter
-from ._cursor import AnyCursor, Cursor, RowFactory
+from ._cursor import Cursor, RowFactory
 from ._dump import dump
 from ._errors import Error, NotSupportedError, ProgrammingError
 from ._functions import Definition, callback_threads, check_not_in_callback, is_provided
@@ -23,10 +23,9 @@ from ._trace import BEGIN, Trace
 from ._types import Parameters
 
 ReadLevel = Literal["linearizable", "leader", "local"]
-AnyConnection = TypeVar("AnyConnection", bound="Connection")
 
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
-_remote_connections: "weakref.WeakSet[Connection]" = weakref.WeakSet()
+_remote_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 
 class Connection:
@@ -288,7 +287,7 @@ class Connection:
     @overload
     def cursor(self, *, stream: bool = False) -> Cursor: ...
     @overload
-    def cursor(self, factory: Callable[[Any], AnyCursor], *, stream: bool = False) -> AnyCursor: ...
+    def cursor[C: Cursor](self, factory: Callable[[Any], C], *, stream: bool = False) -> C: ...
     def cursor(self, factory: Callable[[Any], Cursor] = Cursor, *, stream: bool = False) -> Cursor:
         """Returns a new cursor. With stream, it fetches the rows of a SELECT in batches.
 
@@ -438,7 +437,7 @@ class Connection:
         if self._on_close:
             self._on_close()
 
-    def __enter__(self: AnyConnection) -> AnyConnection:
+    def __enter__(self) -> Self:
         with self._turn():
             return self
 

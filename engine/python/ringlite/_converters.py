@@ -69,7 +69,7 @@ def row_converter(
             return text_factory(value.encode())
         return value
 
-    return lambda row: tuple(map(convert, row, chosen))
+    return lambda row: tuple(map(convert, row, chosen, strict=False))
 
 
 def _converter(name: str, declared: object) -> Converter | None:

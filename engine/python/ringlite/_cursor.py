@@ -1,11 +1,13 @@
 """Cursors, as specified by PEP 249."""
 
+from __future__ import annotations
+
 import contextlib
 import functools
 import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from . import _converters, _native
 from ._adapters import for_adapters, overridden_types
@@ -17,7 +19,6 @@ from ._types import TYPE_CODES, Parameters
 if TYPE_CHECKING:
     from ._connection import Connection
 
-AnyCursor = TypeVar("AnyCursor", bound="Cursor")
 RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
 OUTCOME_UNKNOWN = 10500
 Column = tuple[str, str | None, None, None, None, None, None]
@@ -39,7 +40,7 @@ class Cursor:
     # In addition to the connection's. The Django backend sets it for each statement.
     _detect_types = 0
 
-    def __init__(self, connection: "Connection") -> None:
+    def __init__(self, connection: Connection) -> None:
         self.arraysize = 1
         """How many rows fetchmany gives unless it is told."""
         try:
@@ -66,7 +67,7 @@ class Cursor:
         return self._connection._turn_and_losses()
 
     @property
-    def connection(self) -> "Connection":
+    def connection(self) -> Connection:
         """The connection that this cursor belongs to."""
         return self._connection
 
@@ -87,7 +88,7 @@ class Cursor:
         """The rowid of execute's last INSERT or REPLACE; None after one with RETURNING."""
         return self._lastrowid
 
-    def execute(self: AnyCursor, sql: str, parameters: Parameters = (), /) -> AnyCursor:
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
         """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
         # Here and in _made_rows, the turn is inlined: a call is measurable in a point read.
         if self._is_closed:
@@ -175,7 +176,7 @@ class Cursor:
         self._rows = rows if convert is None else map(convert, rows)
         self._rowcount = len(first) if statement.changes_rows else -1
 
-    def executemany(self: AnyCursor, sql: str, parameters: Iterable[Parameters], /) -> AnyCursor:
+    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:
         """Runs an INSERT, REPLACE, UPDATE or DELETE once for each item, and discards its rows.
 
         With autocommit and no open transaction, all runs form one transaction.
@@ -208,7 +209,7 @@ class Cursor:
             self._rowcount = changes
         return self
 
-    def executescript(self: AnyCursor, script: str, /) -> AnyCursor:
+    def executescript(self, script: str, /) -> Self:
         """Runs statements until one fails.
 
         Each commits separately unless the script starts a transaction. Without autocommit, an open
@@ -270,13 +271,13 @@ class Cursor:
         self._description = self.description
         self._rows = _NO_ROWS
 
-    def __iter__(self: AnyCursor) -> AnyCursor:
+    def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Any:
         return next(self._made_rows())
 
-    def __enter__(self: AnyCursor) -> AnyCursor:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

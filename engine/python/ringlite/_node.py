@@ -8,7 +8,7 @@ from typing import Any, Literal, overload
 from . import _native, _process
 from ._changes import Changes
 from ._connect import create
-from ._connection import AnyConnection, Connection, ReadLevel
+from ._connection import Connection, ReadLevel
 from ._functions import Definition
 from ._open import MAIN
 from ._settings import Path, path_of, texts_of
@@ -41,15 +41,15 @@ class Node(_process.NodeOwner):
         return self._native.address()
 
     @overload
-    def connect(
+    def connect[C: Connection](
         self,
         database: str = MAIN,
         *,
         autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",
-        factory: Callable[..., AnyConnection],
+        factory: Callable[..., C],
         **options: Any,
-    ) -> AnyConnection: ...
+    ) -> C: ...
     @overload
     def connect(
         self,
@@ -132,7 +132,7 @@ class Node(_process.NodeOwner):
         """Shuts the node down and waits. Raises the error that stopped it earlier, if any."""
         _process.stop(self._native)
 
-    def __enter__(self) -> "Node":
+    def __enter__(self) -> Node:
         return self
 
     def __exit__(self, *_: object) -> None:

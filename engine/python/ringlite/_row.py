@@ -1,5 +1,7 @@
 """A row whose values have names."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +19,7 @@ class Row(Sequence[Any]):
 
     __slots__ = ("_description", "_values")
 
-    def __init__(self, cursor: "Cursor", values: tuple[Any, ...]) -> None:
+    def __init__(self, cursor: Cursor, values: tuple[Any, ...]) -> None:
         self._description = cursor.description or ()
         self._values = values
 

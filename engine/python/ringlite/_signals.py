@@ -7,11 +7,9 @@ So native code has to call the method that ends the block.
 import functools
 import types
 from collections.abc import Callable
-from typing import TypeVar, cast
+from typing import cast
 
 from . import _native
-
-Exit = TypeVar("Exit", bound=Callable[..., None])
 
 
 class _GuardedExit:
@@ -24,6 +22,6 @@ class _GuardedExit:
         return functools.partial(_native.end_block, types.MethodType(self._method, instance))
 
 
-def despite_signals(method: Exit) -> Exit:
+def despite_signals[Exit: Callable[..., None]](method: Exit) -> Exit:
     """Makes an __exit__ run again, for the new exception, if a signal handler interrupts it."""
     return cast("Exit", _GuardedExit(method))

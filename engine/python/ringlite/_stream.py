@@ -24,7 +24,7 @@ class Stream:
         self._rows = collections.deque(rows)
         self._error: Error | None = None
 
-    def __iter__(self) -> "Stream":
+    def __iter__(self) -> Stream:
         return self
 
     def __next__(self) -> tuple[Any, ...]:

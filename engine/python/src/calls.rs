@@ -8,8 +8,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 use ringlite_bindings::{Error, Result, Waiting};
 
-use crate::callback::call;
-
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Converts an error to the exception that `ringlite._errors` selects.
@@ -17,7 +15,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: impl Into<Error>) -> PyErr {
     let error = error.into();
     let arguments = (format!("{:?}", error.kind), error.code, error.message);
     let errors = py.import("ringlite._errors");
-    let exception = errors.and_then(|errors| call(&errors.getattr("exception_for")?, arguments));
+    let exception = errors.and_then(|errors| errors.call_method1("exception_for", arguments));
     exception.map_or_else(|failure| failure, PyErr::from_value)
 }
 
@@ -41,7 +39,7 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
         return Ok(known);
     }
     let process = py.import("ringlite._process")?;
-    let is_main = call(&process.getattr("is_main_thread")?, ())?.is_truthy()?;
+    let is_main = process.call_method0("is_main_thread")?.is_truthy()?;
     IS_MAIN_THREAD.set(Some(is_main));
     Ok(is_main)
 }
@@ -123,10 +121,10 @@ pub(crate) fn on_thread<T: Send + 'static>(
 #[pyo3(signature = (method, *exception))]
 pub(crate) fn end_block(method: &Bound<'_, PyAny>, exception: &Bound<'_, PyTuple>) -> PyResult<()> {
     let py = method.py();
-    call(method, exception).map(drop).or_else(|raised| {
+    method.call1(exception).map(drop).or_else(|raised| {
         let own_error = py.import("ringlite._errors")?.getattr("Error")?;
         if !raised.is_instance(py, &own_error) {
-            call(method, (raised.get_type(py), raised.value(py), py.None()))?;
+            method.call1((raised.get_type(py), raised.value(py), py.None()))?;
         }
         Err(raised)
     })

@@ -5,7 +5,6 @@ use pyo3::types::PyTuple;
 use ringlite::rusqlite::types::ValueRef;
 use ringlite::{Aggregate, Function, FunctionResult};
 
-use crate::callback::{call, describe};
 use crate::values::{to_object, to_result};
 
 /// A name, a number of arguments, whether it is deterministic, and a callable.
@@ -19,9 +18,9 @@ pub(crate) type Collation = (String, Py<PyAny>);
 fn attached<T>(name: &str, body: impl FnOnce(Python<'_>) -> PyResult<T>) -> FunctionResult<T> {
     let result = Python::try_attach(|py| {
         body(py).map_err(|error| {
-            let raised = describe(py, &error).unwrap_or_else(|_| "an exception".to_owned());
+            let message = format!("the function {name} raised {error}");
             crate::calls::keep_if_signal(py, error);
-            format!("the function {name} raised {raised}")
+            message
         })
     });
     Ok(result.ok_or("the Python interpreter has exited")??)
@@ -35,7 +34,7 @@ fn to_tuple<'py>(py: Python<'py>, arguments: &[ValueRef<'_>]) -> PyResult<Bound<
 pub(crate) fn scalar((name, arguments, is_deterministic, callable): Scalar) -> Function {
     let function = Function::scalar(&name.clone(), arguments, move |arguments| {
         attached(&name, |py| {
-            to_result(&call(callable.bind(py), to_tuple(py, arguments)?)?)
+            to_result(&callable.bind(py).call1(to_tuple(py, arguments)?)?)
         })
     });
     match is_deterministic {
@@ -53,22 +52,24 @@ impl Aggregate for Group {
     fn step(&mut self, arguments: &[ValueRef<'_>]) -> FunctionResult<()> {
         let state = self.state.as_ref().map_err(String::clone)?;
         attached(&self.name, |py| {
-            call(&state.bind(py).getattr("step")?, to_tuple(py, arguments)?).map(drop)
+            state
+                .bind(py)
+                .call_method1("step", to_tuple(py, arguments)?)
+                .map(drop)
         })
     }
 
     fn finish(self: Box<Self>) -> FunctionResult {
         let state = self.state?;
         attached(&self.name, |py| {
-            to_result(&call(&state.into_bound(py).getattr("finalize")?, ())?)
+            to_result(&state.bind(py).call_method0("finalize")?)
         })
     }
 }
 
 pub(crate) fn aggregate((name, arguments, class): Aggregation) -> Function {
     Function::aggregate(&name.clone(), arguments, move || Group {
-        state: attached(&name, |py| call(class.bind(py), ()).map(Bound::unbind))
-            .map_err(|error| error.to_string()),
+        state: attached(&name, |py| class.call0(py)).map_err(|error| error.to_string()),
         name: name.clone(),
     })
 }
@@ -76,7 +77,7 @@ pub(crate) fn aggregate((name, arguments, class): Aggregation) -> Function {
 pub(crate) fn collation((name, compare): Collation) -> Function {
     Function::fallible_collation(&name.clone(), move |left, right| {
         attached(&name, |py| {
-            call(compare.bind(py), (left, right))?.compare(0)
+            compare.bind(py).call1((left, right))?.compare(0)
         })
     })
 }

@@ -6,7 +6,6 @@
 #![deny(unsafe_code)]
 
 #[allow(unsafe_code)]
-mod callback;
 mod calls;
 mod changes;
 mod functions;

@@ -13,8 +13,6 @@ use pyo3::types::{
 use ringlite::Value;
 use ringlite::rusqlite::types::ValueRef;
 
-use crate::callback;
-
 /// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
 /// a tuple or list of SQLite's own types.
 pub(crate) fn to_values(
@@ -31,7 +29,7 @@ pub(crate) fn to_values(
     }
     static VALUES_FOR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let values_for = VALUES_FOR.import(given.py(), "ringlite._types", "values_for")?;
-    let converted = callback::call(values_for, (names, given))?;
+    let converted = values_for.call1((names, given))?;
     let values = all_values(converted.cast::<PyList>()?.iter(), |_| true)?;
     values.ok_or_else(|| PyTypeError::new_err("a parameter has an unsupported type"))
 }
@@ -56,7 +54,7 @@ impl<'a, 'py> Chunks<'a, 'py> {
             items.is_exact_instance_of::<PyList>() || items.is_exact_instance_of::<PyTuple>();
         Ok(Self {
             names,
-            items: callback::iter(items)?,
+            items: items.try_iter()?,
             is_fixed,
             error: None,
         })
@@ -70,11 +68,7 @@ impl Iterator for Chunks<'_, '_> {
         let rows_max = if self.is_fixed { Self::ROWS_MAX } else { 1 };
         let (mut chunk, mut bytes) = (Vec::with_capacity(rows_max), 0);
         while self.error.is_none() && chunk.len() < rows_max && bytes < Self::BYTES_MAX {
-            let item = match self.is_fixed {
-                true => self.items.next(),
-                false => callback::next(&self.items),
-            };
-            let Some(item) = item else { break };
+            let Some(item) = self.items.next() else { break };
             match item.and_then(|item| to_values(self.names, &item)) {
                 Ok(values) => {
                     bytes += values.iter().map(payload_bytes).sum::<usize>();

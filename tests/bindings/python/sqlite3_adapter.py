@@ -24,7 +24,7 @@ Definition = ringlite.Function | ringlite.Aggregate | ringlite.Collation
 node = ringlite.Node("shared")
 numbers = itertools.count()
 files: dict[bytes, str] = {}
-connections: "weakref.WeakSet[Connection]" = weakref.WeakSet()
+connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 
 class Connection(ringlite.Connection):

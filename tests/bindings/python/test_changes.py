@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -37,7 +37,7 @@ def test_a_copy_is_followed_by_changes_and_resumes_at_a_cursor(capturing: Captur
     assert batch.changes == [Change("update", "t", key={"id": 1}, rowid=2, old=old, new=new)]
     assert batch.last
     assert batch.cursor == changes.cursor
-    assert copy.time < batch.time <= datetime.now(timezone.utc)
+    assert copy.time < batch.time <= datetime.now(UTC)
     assert copy.cursor
     assert next(node.changes(start=copy.cursor)) == batch
 

@@ -65,8 +65,8 @@ class User(Base):
     notes: Mapped[dict[str, Any] | None] = mapped_column(JSON)
     photo: Mapped[bytes | None]
     score: Mapped[float | None]
-    orders: Mapped[list["Order"]] = relationship(back_populates="user", cascade="all")
-    tags: Mapped[list["Tag"]] = relationship(secondary=user_tag)
+    orders: Mapped[list[Order]] = relationship(back_populates="user", cascade="all")
+    tags: Mapped[list[Tag]] = relationship(secondary=user_tag)
 
 
 class Order(Base):

@@ -349,7 +349,7 @@ class Author(Base):
     balance: Mapped[Decimal | None] = mapped_column(Numeric(10, 2))
     score: Mapped[float | None]
     photo: Mapped[bytes | None]
-    books: Mapped[list["Book"]] = relationship(back_populates="author", cascade="all")
+    books: Mapped[list[Book]] = relationship(back_populates="author", cascade="all")
 
 
 class Book(Base):

@@ -6,7 +6,7 @@ from django.test import TestCase, TransactionTestCase
 from .models import Choice, Question
 
 # This is already the next year in the site's time zone.
-NEW_YEAR = datetime.datetime(2024, 12, 31, 23, 30, tzinfo=datetime.timezone.utc)
+NEW_YEAR = datetime.datetime(2024, 12, 31, 23, 30, tzinfo=datetime.UTC)
 
 
 class IndexTests(TestCase):

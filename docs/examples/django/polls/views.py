@@ -30,7 +30,7 @@ def detail(request: HttpRequest, question_id: int) -> HttpResponse:
 def vote(request: HttpRequest, question_id: int) -> HttpResponse:
     try:
         choice_id, key = int(request.POST["choice"]), uuid.UUID(request.POST["key"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return HttpResponseBadRequest("Select a choice.")
     for _ in range(ATTEMPTS):
         try:

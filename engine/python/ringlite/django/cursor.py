@@ -30,7 +30,7 @@ class FormatCursor:
     def __init__(self, cursor: ringlite.Cursor) -> None:
         self._cursor = cursor
 
-    def execute(self, sql: str, params: Any = None) -> "FormatCursor":
+    def execute(self, sql: str, params: Any = None) -> FormatCursor:
         self._cursor._detect_types = 0 if isinstance(sql, SqlWithFields) else _DETECT_TYPES
         if params is None:
             self._cursor.execute(sql)
@@ -38,7 +38,7 @@ class FormatCursor:
             self._cursor.execute(_translate(sql), params)
         return self
 
-    def executemany(self, sql: str, param_list: Iterable[Any]) -> "FormatCursor":
+    def executemany(self, sql: str, param_list: Iterable[Any]) -> FormatCursor:
         self._cursor.executemany(_translate(sql), param_list)
         return self
 

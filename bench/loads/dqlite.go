@@ -4,8 +4,8 @@ import (
 	"context"
 	"database/sql/driver"
 
-	"github.com/canonical/go-dqlite/client"
-	dqlite "github.com/canonical/go-dqlite/driver"
+	"github.com/canonical/go-dqlite/v3/client"
+	dqlite "github.com/canonical/go-dqlite/v3/driver"
 )
 
 // connect returns the source of connections to a database, over dqlite's protocol.

@@ -1,10 +1,10 @@
 module ringlite.invalid/ringlite-bench-loads
 
-go 1.26.0
+go 1.27
 
 require (
-	github.com/canonical/go-dqlite v1.11.5
-	github.com/magiconair/properties v1.8.5
+	github.com/canonical/go-dqlite/v3 v3.0.4
+	github.com/magiconair/properties v1.19.0
 	github.com/pingcap/go-tpc v1.0.7
 	github.com/pingcap/go-ycsb v1.0.3
 	github.com/rqlite/gorqlite v0.0.0-20261020015727-7224ce2bd419
@@ -12,13 +12,12 @@ require (
 
 require (
 	github.com/HdrHistogram/hdrhistogram-go v1.1.2 // indirect
-	github.com/Rican7/retry v0.3.0 // indirect
+	github.com/Rican7/retry v0.3.1 // indirect
 	github.com/asaskevich/govalidator v0.0.0-20200907205600-7a23bdc65eef // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/coreos/go-semver v0.3.1 // indirect
 	github.com/coreos/go-systemd/v22 v22.7.0 // indirect
-	github.com/ghodss/yaml v1.0.0 // indirect
 	github.com/go-openapi/errors v0.19.8 // indirect
 	github.com/go-openapi/strfmt v0.19.11 // indirect
 	github.com/golang/protobuf v1.5.4 // indirect
@@ -46,6 +45,7 @@ require (
 	go.uber.org/zap v1.27.1 // indirect
 	go.yaml.in/yaml/v2 v2.4.3 // indirect
 	golang.org/x/net v0.62.0 // indirect
+	golang.org/x/sync v0.24.0 // indirect
 	golang.org/x/sys v0.49.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
 	google.golang.org/genproto/googleapis/api v0.0.0-20260803160001-6ac0973c030d // indirect

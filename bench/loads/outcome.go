@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	dqlite "github.com/canonical/go-dqlite/driver"
+	dqlite "github.com/canonical/go-dqlite/v3/driver"
 )
 
 // The pauses of SQLite's busy handler, which the other workloads of ringlite-bench also use.

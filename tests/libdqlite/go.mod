@@ -1,6 +1,6 @@
 module ringlite.invalid/libdqlite
 
-go 1.19
+go 1.27
 
 require github.com/canonical/go-dqlite v1.11.5
 

@@ -11,10 +11,6 @@ inputs:
 runs:
   using: composite
   steps:
-    - uses: actions/setup-go@v5
-      with:
-        go-version: stable
-        cache: false
     - uses: mamba-org/setup-micromamba@v2
       with:
         micromamba-binary-path: ${{ runner.temp }}/tools/micromamba
@@ -27,10 +23,10 @@ runs:
         docker run --rm --init --privileged --ulimit memlock=-1 \
           --volume /dev:/dev --volume "$PWD:/ringlite" --workdir /ringlite \
           --volume "$RUNNER_TEMP/tools/micromamba:/usr/local/bin/micromamba:ro" \
-          --volume "$(go env GOROOT):/usr/local/go:ro" \
           --env CI --env COMMANDS --env GITHUB_RUN_NUMBER "rust:$rust-bookworm" bash -ec '
             git config --global safe.directory "*"
-            PATH=/usr/local/go/bin:$PATH bash -euo pipefail -c "$COMMANDS"'
+            .github/actions/debian/toolchains.sh /opt/tools
+            PATH=/opt/tools/bin:$PATH bash -euo pipefail -c "$COMMANDS"'
     - if: failure()
       shell: bash
       run: sudo chown --recursive "$USER" target

@@ -4,6 +4,13 @@ description: Builds all artefacts in target/dist, and installs and uses each of 
 runs:
   using: composite
   steps:
+    - uses: actions/setup-python@v5
+      with:
+        python-version-file: .python-version
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        micromamba-binary-path: /usr/local/bin/micromamba
+        init-shell: none
     - name: Install the tools
       shell: bash
       run: |

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/canonical/go-dqlite/client"
-	dqlite "github.com/canonical/go-dqlite/driver"
+	"github.com/canonical/go-dqlite/v3/client"
+	dqlite "github.com/canonical/go-dqlite/v3/driver"
 
 	"ringlite.invalid/clients/nodes"
 )

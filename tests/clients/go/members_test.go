@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/canonical/go-dqlite/client"
+	"github.com/canonical/go-dqlite/v3/client"
 
 	"ringlite.invalid/clients/nodes"
 )

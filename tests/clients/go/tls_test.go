@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/canonical/go-dqlite/client"
+	"github.com/canonical/go-dqlite/v3/client"
 
 	"ringlite.invalid/clients/nodes"
 )

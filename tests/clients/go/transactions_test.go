@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/canonical/go-dqlite/driver"
+	"github.com/canonical/go-dqlite/v3/driver"
 )
 
 func TestATransactionIsAllOrNothing(t *testing.T) {

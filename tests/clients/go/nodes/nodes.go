@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/canonical/go-dqlite/client"
-	"github.com/canonical/go-dqlite/driver"
+	"github.com/canonical/go-dqlite/v3/client"
+	"github.com/canonical/go-dqlite/v3/driver"
 )
 
 // Patience is how long anything may take that a test waits for. It is long, because it only decides

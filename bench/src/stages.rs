@@ -56,7 +56,7 @@ pub(crate) fn print(
 
 fn table(stages: &[StageTimes]) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY);
+    table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(COLUMNS);
     for times in stages {
         let micros = [times.mean_us, times.p50_us, times.p99_us, times.max_us];

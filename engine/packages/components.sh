@@ -24,7 +24,7 @@ components_of() {
         ;;
       libmimalloc-sys)
         bundled=$(grep -oP '^#define MI_MALLOC_VERSION \K\d+' \
-          "$source/c_src/mimalloc/v3/include/mimalloc.h")
+          "$source/mimalloc/include/mimalloc.h")
         echo "mimalloc|$((bundled / 10000)).$((bundled / 100 % 100)).$((bundled % 100))|MIT|generic"
         ;;
     esac

@@ -8,18 +8,16 @@
 //! they come from the C library, which merges free blocks and can return their pages.
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::ffi::{c_int, c_long, c_void};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
+use mimalloc::sys::{mi_any_heap_contains, mi_option_purge_delay, mi_option_set_default};
 
 struct Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// `mi_option_purge_delay` of `mimalloc.h`: for how many milliseconds freed memory is kept.
-const PURGE_DELAY: c_int = 15;
 /// A block above this size is large.
 const SMALL_BYTES_MAX: usize = 1 << 10;
 
@@ -27,16 +25,11 @@ static RETURNS_PROMPTLY: AtomicBool = AtomicBool::new(false);
 /// The size of the blocks that came from the C library.
 static SYSTEM_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-unsafe extern "C" {
-    fn mi_option_set_default(option: c_int, value: c_long);
-    fn mi_is_in_heap_region(block: *const c_void) -> bool;
-}
-
 /// Makes it return freed memory at once, and returns the count of what it takes from the C library.
 pub(crate) fn return_memory_promptly() -> &'static AtomicUsize {
     RETURNS_PROMPTLY.store(true, Ordering::Relaxed);
     // SAFETY: the call only sets a parameter, before the node has started its threads.
-    unsafe { mi_option_set_default(PURGE_DELAY, 0) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, 0) };
     &SYSTEM_BYTES
 }
 
@@ -49,7 +42,7 @@ fn belongs_to_system(bytes: usize) -> bool {
 #[inline]
 fn came_from_system(block: *mut u8, layout: Layout) -> bool {
     // SAFETY: the function accepts any address.
-    belongs_to_system(layout.size()) && !unsafe { mi_is_in_heap_region(block.cast()) }
+    belongs_to_system(layout.size()) && !unsafe { mi_any_heap_contains(block.cast()) }
 }
 
 /// Counts a block of the C library that replaces one of `old_bytes`, unless it is null.

@@ -90,7 +90,9 @@ pub fn records(data: &Path) -> Vec<Record> {
             bytes => bytes.expect("a segment can be read"),
         };
         for (block, offset) in bytes
-            .chunks_exact(BLOCK_BYTES)
+            .as_chunks::<BLOCK_BYTES>()
+            .0
+            .iter()
             .zip((0..).step_by(BLOCK_BYTES))
         {
             if !block.starts_with(MAGIC) {

@@ -24,7 +24,8 @@ impl ChangedPages {
         let was_tracking = self.frame.is_some();
         self.advance(epoch, to)?;
         self.frame = Some(to);
-        Ok(Some(std::mem::take(&mut self.pages)).filter(|_| was_tracking))
+        let pages = std::mem::take(&mut self.pages);
+        Ok(was_tracking.then_some(pages))
     }
 
     /// Records the pages of the first `frames` frames, which a restart is about to remove.

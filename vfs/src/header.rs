@@ -109,7 +109,7 @@ impl IndexHeader {
 /// The Fibonacci-weighted sums of walformat.html, section 4.1, over native words.
 fn checksum(words: &[u32]) -> (u32, u32) {
     let (mut first, mut second) = (0u32, 0u32);
-    for pair in words.chunks_exact(2) {
+    for pair in words.as_chunks::<2>().0 {
         first = first.wrapping_add(pair[0]).wrapping_add(second);
         second = second.wrapping_add(pair[1]).wrapping_add(first);
     }

@@ -73,7 +73,7 @@ impl LockTable {
         let slot = &self.slots[slot];
         let mut spins = 0;
         loop {
-            let taken = slot.fetch_update(Ordering::AcqRel, Ordering::Acquire, |holders| {
+            let taken = slot.try_update(Ordering::AcqRel, Ordering::Acquire, |holders| {
                 (holders >= FREE).then_some(holders + 1)
             });
             match taken {

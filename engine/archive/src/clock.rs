@@ -318,7 +318,7 @@ mod tests {
                     true => time,
                     false => Moment(floor.0 + MINUTE as u64),
                 };
-                let latest = Some(earliest).filter(|_| index > 0 || down.is_none());
+                let latest = (index > 0 || down.is_none()).then_some(earliest);
                 let stamp = self.clock.stamp(time, Expected { earliest, latest }, floor);
                 self.clock.add(stamp);
                 self.states.push((stamp.moment, self.elapsed));

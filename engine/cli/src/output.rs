@@ -122,7 +122,7 @@ pub(super) fn terminal_columns() -> Option<u16> {
 
 pub(super) fn new_table(terminal_columns: Option<u16>) -> Table {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     if let Some(width) = terminal_columns {
         table.set_width(width);
         table.set_content_arrangement(ContentArrangement::Dynamic);

@@ -472,8 +472,8 @@ fn longest_zero_run(page: &[u8]) -> (usize, usize) {
         }
         run_start = end + 8;
     };
-    for (word, bytes) in page.chunks_exact(8).enumerate() {
-        if bytes != [0; 8] {
+    for (word, bytes) in page.as_chunks::<8>().0.iter().enumerate() {
+        if *bytes != [0; 8] {
             end_run(word * 8);
         }
     }

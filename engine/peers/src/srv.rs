@@ -63,6 +63,7 @@ fn query_server(server: SocketAddr, name: &str) -> Result<Vec<String>> {
         opt_codes: Vec::new(),
         udp_packet_size: DATAGRAM_BYTES_MAX,
         version: 0,
+        flags: 0,
     };
     let mut bytes = exchange(server, name, Some(edns))?;
     // This is how a server without EDNS0 responds (RFC 6891, section 7).

@@ -111,7 +111,8 @@ impl ClusterSettings {
     /// Decodes the output of [`ClusterSettings::encode`]; `None` for any other bytes.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut settings = Self::default();
-        for mut pair in bytes.chunks_exact(PAIR_BYTES) {
+        for pair in bytes.as_chunks::<PAIR_BYTES>().0 {
+            let mut pair = pair.as_slice();
             match (pair.get_u16_le(), pair.get_u64_le()) {
                 (1, voters @ 1..) => settings.voters = usize::try_from(voters).ok(),
                 (2, standbys) => settings.standbys = usize::try_from(standbys).ok(),

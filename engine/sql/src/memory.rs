@@ -233,7 +233,7 @@ impl Reservation {
             };
             let add = |used: usize| Some(used + after - before).filter(|used| *used <= limit);
             self.used
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
                 .map_err(|_| Exhausted::ForNow)?;
         } else if after < before {
             self.used.fetch_sub(before - after, Ordering::Relaxed);

@@ -40,6 +40,10 @@ mod types;
 mod url;
 mod value;
 
+// The feature only enables that of sqlx.
+#[cfg(feature = "macros")]
+use sqlx as _;
+
 pub use arguments::RingliteArguments;
 pub use connection::{RingliteConnection, RingliteTransactionManager};
 pub use driver::Ringlite;

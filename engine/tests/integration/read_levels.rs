@@ -158,9 +158,9 @@ fn a_node_without_a_leader_says_how_old_its_state_is() {
         assert!(begun.elapsed() < Duration::from_secs(20), "{error}");
     }
     let own = cluster.followers()[0].status().unwrap().id.0;
-    for place in 0..3 {
-        if place as u64 + 1 != own {
-            cluster.nodes[place].take().unwrap().stop().unwrap();
+    for (id, node) in (1..).zip(&mut cluster.nodes) {
+        if id != own {
+            node.take().unwrap().stop().unwrap();
         }
     }
     assert!(cluster.nodes[leader].is_none());

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, KernelConfig,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request,
-    WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite,
+    Request, WriteFlags,
 };
 
 use super::image::Image;
@@ -190,6 +190,8 @@ impl Filesystem for Device {
         // What the kernel cannot do, it lowers by itself.
         let _ = config.set_max_write(MESSAGE_BYTES_MAX);
         let _ = config.set_max_background(64);
+        // Otherwise the parts of a large write can arrive out of order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
 
@@ -215,7 +217,7 @@ impl Filesystem for Device {
         reply.attr(&ATTRIBUTES_TTL, &attributes);
     }
 
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         // Past the page cache: every write of the block device arrives, as it was and in order.
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }

@@ -62,7 +62,7 @@ fn look(database: &Database, round: usize) -> Result<i64> {
 /// Calls until the process is killed, and writes down what each call has told.
 fn go_on(database: &Database, writes: bool, log: &Path) {
     let mut log = File::options().append(true).create(true).open(log).unwrap();
-    for round in 0.. {
+    for round in 0..usize::MAX {
         let begun = now();
         let told = match writes {
             true => count(database),

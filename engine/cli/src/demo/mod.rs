@@ -364,7 +364,7 @@ fn compare_pages(leader: &mut Client, addresses: &[String]) -> Result<DatabaseDi
 
 fn report(raw: &Histogram<u64>, one: &Written, sixteen: &Written) {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
+    table.load_style(presets::UTF8_HORIZONTAL_ONLY);
     table.set_header(["", "per second", "p50", "p99", "max"]);
     let mut row = |name: &str, rate: f64, latency: &Histogram<u64>| {
         table.add_row([

@@ -55,7 +55,7 @@ impl Accumulator for Percentile {
         let take = |left: usize| left.checked_sub(1);
         if self
             .values_left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_err()
         {
             let message = "too many values are held in memory: use fewer rows, or retry later";

@@ -43,7 +43,8 @@ impl BatchAdmission {
     pub(super) fn begin_write<'a>(&self, counter: &'a AtomicUsize) -> Option<RunningWrite<'a>> {
         // Counted first: either the stop sees this write, or this write sees the stop.
         counter.fetch_add(1, SeqCst);
-        Some(RunningWrite(counter)).filter(|_| !self.rejects_writes.load(SeqCst))
+        let running = RunningWrite(counter);
+        (!self.rejects_writes.load(SeqCst)).then_some(running)
     }
 
     pub(super) fn rejects_all(&self) -> bool {

@@ -71,7 +71,11 @@ impl BatchRunner {
                 freshness,
             } => {
                 let index = shard.positions().index_of(position)?;
-                Some(index).filter(|_| shard.readers.check_freshness(freshness).is_ok())
+                shard
+                    .readers
+                    .check_freshness(freshness)
+                    .is_ok()
+                    .then_some(index)
             }
             BatchLevel::OfRole { needs_leader, .. } if needs_leader => return Ok(None),
             _ => None,

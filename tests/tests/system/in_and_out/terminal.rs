@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::num::NonZeroU16;
 use std::process::{Child, Command};
 
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
@@ -10,8 +11,8 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use super::LIMIT;
 
 /// So high that nothing scrolls away.
-const ROWS: u16 = 400;
-const COLUMNS: u16 = 100;
+const ROWS: NonZeroU16 = NonZeroU16::new(400).unwrap();
+const COLUMNS: NonZeroU16 = NonZeroU16::new(100).unwrap();
 
 pub(super) struct Terminal {
     child: Child,
@@ -27,8 +28,8 @@ impl Terminal {
         let keys = File::from(openpt(flags).unwrap());
         unlockpt(&keys).unwrap();
         let size = Winsize {
-            ws_row: ROWS,
-            ws_col: COLUMNS,
+            ws_row: ROWS.get(),
+            ws_col: COLUMNS.get(),
             ws_xpixel: 0,
             ws_ypixel: 0,
         };
@@ -102,7 +103,7 @@ impl Terminal {
         let rows = self
             .parser
             .screen()
-            .rows(0, COLUMNS)
+            .rows(0, COLUMNS.get())
             .take(end.into())
             .skip(row.into());
         rows.map(|row| format!("{}\n", row.trim_end())).collect()

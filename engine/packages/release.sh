@@ -37,17 +37,17 @@ mkdir -p "$out"
 export CC=$work/cc
 write_linker "$target" "$CC"
 
-# link_library CRATE CRATE_TYPE FILE [RUSTC_OPTION...]
+# link_library CRATE CRATE_TYPE FILE
 # Cargo omits link-time optimisation for a library that also has the crate type "lib", as these do.
 # `cargo rustc --crate-type` would include it, but takes one package at a time, each with its own
 # features, and so would compile the engine again. This links the compiled crates directly, with
 # the settings of [profile.release].
 link_library() {
+  local dependencies=("$built"{,/../../release}/build/*/*/out)
   rustc - --edition 2024 --crate-name "$1_release" --crate-type "$2" --target "$target" -o "$3" \
     -C "opt-level=${CARGO_PROFILE_RELEASE_OPT_LEVEL:-3}" -C codegen-units=1 -C "linker=$CC" \
     -C "lto=${CARGO_PROFILE_RELEASE_LTO:-thin}" --extern "$1=$built/lib$1.rlib" \
-    -L "dependency=$built/deps" -L "dependency=$built/../../release/deps" "${@:4}" \
-    <<<"extern crate $1;"
+    "${dependencies[@]/#/-Ldependency=}" <<<"extern crate $1;"
 }
 
 pack_archive() { $scripts/tar.sh "$built/ringlite" "$out"; }

@@ -3,8 +3,12 @@
 use std::process::Command;
 
 fn described_by(tool: &str, options: &[&str]) -> String {
+    // Cargo builds each target of the package in a directory `HASH/out`.
     let test = std::env::current_exe().unwrap();
-    let module = test.with_file_name("libringlite_python.so");
+    let builds = test.ancestors().nth(3).unwrap().read_dir().unwrap();
+    let modules = builds.map(|build| build.unwrap().path().join("out/libringlite_python.so"));
+    let module = modules.max_by_key(|it| it.metadata().and_then(|it| it.modified()).ok());
+    let module = module.unwrap();
     let output = Command::new(tool).args(options).arg(module).output();
     let output = output.expect("binutils are installed");
     assert!(output.status.success(), "{output:?}");

@@ -253,7 +253,7 @@ def test_raw_sql_is_converted_by_declared_types() -> None:
     stored = MOMENT.replace(tzinfo=None)
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE kinds (a bool, b date, c time, d datetime, e text)")
-        row = (True, stored.date(), stored.time(), stored, "2024-03-10")
+        row: Any = (True, stored.date(), stored.time(), stored, "2024-03-10")
         inserted = cursor.execute("INSERT INTO kinds VALUES (%s, %s, %s, %s, %s) RETURNING *", row)
         assert inserted.fetchall() == [row]
         assert repr(cursor.execute("SELECT * FROM kinds").fetchall()) == repr([row])
@@ -322,6 +322,7 @@ def test_placeholders_and_the_query_log() -> None:
         assert cursor.execute("SELECT '%s'").fetchone() == ("%s",)
         assert list(cursor.execute("SELECT %s, '%%s'", ["it's"])) == [("it's", "%s")]
         assert cursor.execute("SELECT %(a)s, 7 %% 4", {"a": b"\xff"}).fetchone() == (b"\xff", 3)
-        cursor.executemany("UPDATE polls_choice SET votes = votes + %s", iter([[1], [2]]))
+        increments: Any = iter([[1], [2]])
+        cursor.executemany("UPDATE polls_choice SET votes = votes + %s", increments)
         assert cursor.rowcount == 2
     assert [query["sql"] for query in log][1:3] == ["SELECT 'it''s', '%s'", "SELECT X'FF', 7 % 4"]

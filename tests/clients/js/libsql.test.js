@@ -13,7 +13,8 @@ import { LibsqlDialect } from "@libsql/kysely-libsql";
 import { eq } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/libsql";
 import { migrate } from "drizzle-orm/libsql/migrator";
-import { Kysely, Migrator } from "kysely";
+import { Kysely } from "kysely";
+import { Migrator } from "kysely/migration";
 
 import { explain, transferDuringFailovers } from "./bank.js";
 import { accounts, transfers } from "./example/schema.js";

@@ -15,7 +15,7 @@ chmod 755 "$root"
 DESTDIR=$root ./install.sh "$program" /usr
 # Nearly every user edits this file, so any change to it, even to a comment, makes dpkg stop their
 # upgrade with a question.
-install -D --mode=644 files/ringlite.default "$root/etc/default/ringlite"
+install -D --mode=600 files/ringlite.default "$root/etc/default/ringlite"
 install -D --target-directory="$root/DEBIAN" files/debian/{postinst,prerm,postrm}
 echo /etc/default/ringlite >"$root/DEBIAN/conffiles"
 

@@ -64,6 +64,8 @@ RULES = [
     "array items must be 0 to 255",
     "the body is (empty|neither|not)",
     "the script ends inside a statement",
+    "it is not UTF-8 text",
+    r'^{\s*"results"',  # A statement of a loaded script has failed.
     "a value is not a valid (blob|float|integer)",
     "invalid type: floating point",
     "missing field `(step|cond|conds)`",

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use ringlite_sql::depth;
-use ringlite_syntax::dump_load::{VirtualTable, foreign_key_advice, resets_counters};
+use ringlite_syntax::dump_load::{VirtualTable, resets_counters};
 use ringlite_syntax::script_file::Piece;
 use ringlite_syntax::tokens::tokens;
 use rusqlite::{Connection, ErrorCode, ffi, limits::Limit};
@@ -21,7 +21,7 @@ use ringlite_runtime::text_file::TextFile;
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;
 
-/// Whether a file begins as a dump does.
+/// Whether a file begins with a keyword or a command.
 pub(super) fn is_dump(path: &Path) -> bool {
     let mut start = Vec::new();
     let text = File::open(path).and_then(|file| TextFile::new(file, None));
@@ -30,7 +30,9 @@ pub(super) fn is_dump(path: &Path) -> bool {
     // A dump with CR line ends is a dump too, and loading it explains the problem.
     let start = String::from_utf8_lossy(&start).replace('\r', "\n");
     let first = tokens(&start).next().unwrap_or_default();
-    ["PRAGMA", "BEGIN", "CREATE"].contains(&first.to_ascii_uppercase().as_str())
+    // SAFETY: the pointer and the length are those of a string of at most `START_BYTES`.
+    first == "."
+        || unsafe { ffi::sqlite3_keyword_check(first.as_ptr().cast(), first.len() as i32) } != 0
 }
 
 /// The database that a dump makes, in the directory for temporary files.
@@ -50,6 +52,8 @@ fn load_guarded(path: &Path) -> io::Result<TempPath> {
         for piece in pieces {
             has_begun |= !connection.is_autocommit();
             let failure = match piece {
+                // sqlite3's `.recover` starts with this, which is the default here.
+                Piece::Command(line) if line.trim() == ".dbconfig defensive off" => continue,
                 Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
                 Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
                     Ok(()) => continue,
@@ -121,7 +125,7 @@ fn advice(message: &str) -> &'static str {
     ];
     match kinds.iter().any(|kind| message.contains(kind)) {
         true => "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`",
-        false => foreign_key_advice(message),
+        false => "",
     }
 }
 
@@ -130,6 +134,8 @@ fn open(path: &Path) -> rusqlite::Result<Connection> {
     ringlite_sql::functions::add(&connection)?;
     depth::add_authorizer(&connection);
     connection.pragma_update(None, "synchronous", "OFF")?;
+    // As in sqlite3. The bundled SQLite has another default.
+    connection.pragma_update(None, "foreign_keys", "OFF")?;
     Ok(connection)
 }
 

@@ -167,6 +167,9 @@ fn open_reader(path: &Path, is_in_wal_mode: bool, check: bool) -> rusqlite::Resu
         ringlite_sql::functions::add(&connection)?;
         depth::add_authorizer(&connection);
         connection.pragma_update(None, "ignore_check_constraints", true)?;
+        // A virtual table may need an extension, such as a tokenizer. Without modules, SQLite
+        // checks only its shadow tables.
+        ringlite_sql::functions::drop_modules(&connection);
         let verdict = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0));
         let verdict: String = match verdict {
             // A table that is too deep to compile does not make the file corrupt.
@@ -227,6 +230,24 @@ mod tests {
             .unwrap();
         drop(connection);
         open_reader(&path, false, true).unwrap();
+    }
+
+    #[test]
+    fn a_full_text_index_may_have_its_own_tokenizer() {
+        let directory = tempfile::tempdir().unwrap();
+        for module in ["fts4", "fts5"] {
+            let path = directory.path().join(module);
+            let script = format!(
+                "CREATE VIRTUAL TABLE s USING {module}(title, tokenize=porter);
+                 INSERT INTO s VALUES ('one'); PRAGMA writable_schema = ON;
+                 UPDATE sqlite_schema SET sql = replace(sql, 'porter', 'own')"
+            );
+            Connection::open(&path)
+                .unwrap()
+                .execute_batch(&script)
+                .unwrap();
+            SourceFile::open(&path, true).unwrap();
+        }
     }
 
     fn database(path: &Path, mode: &str) -> Connection {

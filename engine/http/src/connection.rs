@@ -31,7 +31,7 @@ use super::requests::error_response;
 use super::responses::{Response, plain};
 use super::results::LargeResult;
 use super::shutdown::Registration;
-use super::{Http, Shared, changes, origins, routes};
+use super::{Http, Shared, changes, hrana, origins, routes};
 
 /// The maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -281,7 +281,9 @@ impl Connection<'_> {
     fn begin(&self, request: &mut Parts) -> Sender {
         let is_relay = request.headers.contains_key(FORWARDED);
         self.is_peer.set(self.is_peer.get() || is_relay);
-        if origins::may_be_foreign(request, &self.http.node.http_access) {
+        if origins::may_be_foreign(request, &self.http.node.http_access)
+            || request.headers.contains_key(hrana::NAMESPACE) && hrana::has_path(request.uri.path())
+        {
             (request.headers).insert(origins::NO_CREATE, HeaderValue::from_static("1"));
         }
         let origin = request.headers.get(header::ORIGIN).cloned();

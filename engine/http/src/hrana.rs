@@ -20,6 +20,8 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
@@ -43,6 +45,9 @@ use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
 
+/// The header with which libSQL's clients select a database. It creates none.
+pub(super) const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
+
 /// What a path below a database's URL does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Endpoint {
@@ -58,8 +63,9 @@ pub(super) fn has_path(path: &str) -> bool {
 }
 
 /// The database of a pipeline or cursor.
-pub(super) fn database_of(path: &str) -> Option<&str> {
-    let (database, endpoint) = parse_path(path).ok()?;
+pub(super) fn database_of(request: &Parts) -> Option<&str> {
+    let (database, endpoint) =
+        parse_path(request.uri.path(), request.headers.get(NAMESPACE)).ok()?;
     (endpoint != Endpoint::Version).then_some(database)
 }
 
@@ -68,8 +74,13 @@ pub(super) fn unauthorized() -> Response {
     Problem::unauthorized().response()
 }
 
-/// The database and the endpoint of a path. Some clients double its slashes.
-fn parse_path(path: &str) -> Result<(&str, Endpoint), Problem> {
+/// The database and the endpoint of a path with this [`NAMESPACE`]. Some clients double slashes.
+fn parse_path<'a>(
+    path: &'a str,
+    namespace: Option<&'a HeaderValue>,
+) -> Result<(&'a str, Endpoint), Problem> {
+    let namespace = namespace.map(HeaderValue::to_str).transpose();
+    let namespace = namespace.map_err(|_| Problem::of_request("x-namespace is not ASCII"))?;
     let segments = Vec::from_iter(path.split('/').filter(|at| !at.is_empty()).take(5));
     let endpoint = |rest: &[&str]| match rest {
         ["v2" | "v3"] => Some(Endpoint::Version),
@@ -83,8 +94,12 @@ fn parse_path(path: &str) -> Result<(&str, Endpoint), Problem> {
             let advice = "the URL names no database: it must end with a slash, as in /hrana/NAME/";
             return Err(Problem::of_request(advice));
         }
+        ["hrana", name, ..] if namespace.is_some_and(|it| it != *name) => {
+            let advice = "the URL and x-namespace name different databases: use only one of them";
+            return Err(Problem::of_request(advice));
+        }
         ["hrana", name, rest @ ..] => endpoint(rest).map(|endpoint| (*name, endpoint)),
-        rest => endpoint(rest).map(|endpoint| (DEFAULT_DATABASE, endpoint)),
+        rest => endpoint(rest).map(|endpoint| (namespace.unwrap_or(DEFAULT_DATABASE), endpoint)),
     };
     found.ok_or_else(Problem::unknown_path)
 }
@@ -104,7 +119,8 @@ async fn try_serve(
     request: &mut Forwardable,
 ) -> Result<Response, Problem> {
     let uri = request.parts.uri.clone();
-    let (database, endpoint) = parse_path(uri.path())?;
+    let namespace = request.parts.headers.get(NAMESPACE).cloned();
+    let (database, endpoint) = parse_path(uri.path(), namespace.as_ref())?;
     match (endpoint, &request.parts.method) {
         (Endpoint::Version, &Method::GET) => return Ok(plain(StatusCode::OK, "")),
         (Endpoint::Pipeline | Endpoint::Cursor, &Method::POST) => {}
@@ -260,7 +276,7 @@ impl Call<'_> {
 pub(super) fn parse_anything(bytes: &[u8]) {
     drop((request::parse(bytes, false), request::parse(bytes, true)));
     if let Ok(text) = std::str::from_utf8(bytes) {
-        drop((parse_path(text), Attempt::parse(text)));
+        drop((parse_path(text, None), Attempt::parse(text)));
         if let Ok(baton) = text.parse::<Baton>() {
             assert_eq!(baton.to_string().parse().ok(), Some(baton));
         }
@@ -276,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_path_names_its_database_or_is_rejected() {
-        let parsed = |path| parse_path(path).map_err(|problem| problem.response().status());
+        let parsed = |path| parse_path(path, None).map_err(|problem| problem.response().status());
         assert_eq!(parsed("/v2/pipeline"), Ok(("main.db", Endpoint::Pipeline)));
         assert_eq!(parsed("/hrana/a//v3/cursor"), Ok(("a", Endpoint::Cursor)));
         assert_eq!(parsed("/hrana/v2/v3"), Ok(("v2", Endpoint::Version)));

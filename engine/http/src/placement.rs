@@ -125,7 +125,7 @@ fn shard_for(request: &Parts, bytes: Option<u64>, count: u32) -> Option<u32> {
     }
     let path = request.uri.path();
     if routes::usage_of(path).is_none() {
-        return hrana::database_of(path).map(|database| shard_of(database, count));
+        return hrana::database_of(request).map(|database| shard_of(database, count));
     }
     let mut database = None;
     for (name, value) in form_urlencoded::parse(request.uri.query().unwrap_or("").as_bytes()) {

@@ -102,7 +102,7 @@ impl Relayed<'_> {
     fn head(&self, address: &str) -> Attempted<Parts> {
         let (original, mut head) = (&self.request.parts, head_for(self.principal, address)?);
         (head.method, head.uri) = (original.method.clone(), original.uri.clone());
-        for name in ["content-type", origins::NO_CREATE] {
+        for name in ["content-type", "x-namespace", origins::NO_CREATE] {
             if let Some(value) = original.headers.get(name) {
                 head.headers.insert(name, value.clone());
             }

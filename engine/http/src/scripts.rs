@@ -54,7 +54,18 @@ pub(super) async fn run(
         counts: Executed::default(),
     };
     load.session.open().await?;
-    let result = match load.run(reader).await {
+    let ran = match load.run(reader).await {
+        // Without users, the statement is one that nobody may run.
+        Err(error) if error.code() == ffi::SQLITE_AUTH && !http.node.shards.users().has_any() => {
+            Ok(Some(error))
+        }
+        ran => ran,
+    };
+    let status = match ran {
+        Ok(None) => StatusCode::OK,
+        _ => StatusCode::BAD_REQUEST,
+    };
+    let result = match ran {
         Ok(Some(error)) => {
             let message = error.to_string();
             json!({"error": format!("{message}{}", foreign_key_advice(&message))})
@@ -83,7 +94,9 @@ pub(super) async fn run(
     if context.parameters.has("timings") {
         response["time"] = load.started.elapsed().as_secs_f64().into();
     }
-    Ok(json_response(&context.parameters, response.to_string()))
+    let mut response = json_response(&context.parameters, response.to_string());
+    *response.status_mut() = status;
+    Ok(response)
 }
 
 struct Load<'a> {

@@ -89,6 +89,11 @@ pub struct Meter {
 }
 
 impl Meter {
+    /// The start of the statement's normalised text.
+    pub fn sql(&self) -> &str {
+        &self.sql
+    }
+
     /// A meter for a statement of one connection.
     pub fn new(normalised: &str) -> Self {
         Self {

@@ -5,16 +5,18 @@
 //! - A virtual table is inserted into `sqlite_schema` by hand, which a node rejects. It is deferred
 //!   until the commit, when its shadow tables have been loaded as ordinary tables.
 //! - `DELETE FROM sqlite_sequence` would also reset the counters of tables outside the dump.
+//!   It is limited to the tables that the script has created or written, if there are any.
 //! - The INSERT of a large row is longer than a node accepts. Its literals become parameters.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use crate::rows::Value;
 use data_encoding::HEXUPPER_PERMISSIVE;
 
 use crate::literal::{quoted, text_literal};
 use crate::statement_text::first_keyword;
-use crate::tokens::{all_tokens, is_blank, tokens, unquoted};
+use crate::tokens::{all_tokens, is_blank, is_one_of, tokens, unquoted};
 use crate::virtual_table::{Content, Module, sizes};
 
 /// The longest statement of a dump: twice the largest row, as a BLOB has two digits for each byte,
@@ -95,10 +97,12 @@ pub fn resets_counters(sql: &str) -> bool {
     (words.join(" ")).eq_ignore_ascii_case("DELETE FROM sqlite_sequence ;")
 }
 
-/// Follows the statements of one script. Only those between BEGIN and COMMIT can be of a dump.
+/// Follows the statements of one script.
 #[derive(Default)]
 pub struct DumpLoader {
     transaction: Option<Transaction>,
+    /// The tables that it has created or written, and whether each can have a counter.
+    tables: BTreeMap<String, bool>,
 }
 
 #[derive(Default)]
@@ -106,17 +110,16 @@ struct Transaction {
     /// Whether the script has set `writable_schema`.
     writes_schema: bool,
     virtual_tables: Vec<VirtualTable>,
-    creates_tables: bool,
-    /// The names of the created tables with AUTOINCREMENT, as SQL literals.
-    counting_tables: Vec<String>,
-    /// Whether it has a kind of statement that no dump has.
-    is_handwritten: bool,
 }
 
 impl DumpLoader {
     /// Decides on the next statement.
     pub fn next<'a>(&mut self, sql: &'a str) -> Step<'a> {
         let first = first_keyword(sql).to_ascii_uppercase();
+        if first == "DELETE" && resets_counters(sql) && !self.tables.is_empty() {
+            return self.reset_of_own_counters();
+        }
+        self.note_table(&first, sql);
         let is_to = |token: &str| token.eq_ignore_ascii_case("TO");
         let step = match (first.as_str(), &mut self.transaction) {
             ("BEGIN", transaction) => {
@@ -138,6 +141,47 @@ impl DumpLoader {
             _ => Step::Run(sql.into(), Vec::new()),
         })
     }
+
+    fn note_table(&mut self, first: &str, sql: &str) {
+        let before_name = match first {
+            "CREATE" => "TABLE",
+            "INSERT" | "REPLACE" => "INTO",
+            "DELETE" => "FROM",
+            _ => return,
+        };
+        let mut rest = tokens(sql).peekable();
+        if !(rest.by_ref().take(4)).any(|token| token.eq_ignore_ascii_case(before_name)) {
+            return;
+        }
+        while rest
+            .next_if(|token| is_one_of(token, &["IF", "NOT", "EXISTS"]))
+            .is_some()
+        {}
+        let mut name = rest.next();
+        if rest.next_if_eq(&".").is_some() {
+            name = rest.next();
+        }
+        let name = unquoted(name.unwrap_or_default()).to_ascii_lowercase();
+        if first == "CREATE" {
+            let counts = rest.any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT"));
+            self.tables.insert(name, counts);
+        } else if !name.starts_with("sqlite_") {
+            self.tables.entry(name).or_insert(true);
+        }
+    }
+
+    /// Without a table that counts, the database may have no `sqlite_sequence`.
+    fn reset_of_own_counters(&self) -> Step<'static> {
+        let counting = self.tables.iter().filter(|(_, counts)| **counts);
+        let names = Vec::from_iter(counting.map(|(name, _)| text_literal(name.as_bytes())));
+        match names.join(",").as_str() {
+            "" => Step::Skip,
+            names => {
+                let sql = format!("DELETE FROM sqlite_sequence WHERE lower(name) IN ({names});");
+                Step::Run(sql.into(), Vec::new())
+            }
+        }
+    }
 }
 
 impl Transaction {
@@ -154,35 +198,9 @@ impl Transaction {
             "PRAGMA WRITABLE_SCHEMA = OFF ;" if self.writes_schema => self.writes_schema = false,
             // SQLite creates it with the first table that needs it.
             "CREATE TABLE IF NOT EXISTS SQLITE_SEQUENCE" if self.writes_schema => {}
-            _ if self.is_dump() && resets_counters(sql) => {
-                if !self.counting_tables.is_empty() {
-                    let names = self.counting_tables.join(",");
-                    let delete = format!("DELETE FROM sqlite_sequence WHERE name IN ({names});");
-                    return Some(Step::Run(delete.into(), Vec::new()));
-                }
-            }
-            start => {
-                if start.starts_with("CREATE TABLE ") {
-                    self.note_table(sql);
-                }
-                self.is_handwritten |= !matches!(first, "CREATE" | "ANALYZE" | "PRAGMA");
-                return None;
-            }
+            _ => return None,
         }
         Some(Step::Skip)
-    }
-
-    fn is_dump(&self) -> bool {
-        (self.creates_tables || self.writes_schema) && !self.is_handwritten
-    }
-
-    fn note_table(&mut self, sql: &str) {
-        self.creates_tables = true;
-        if tokens(sql).any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT")) {
-            let name = tokens(sql).take_while(|token| *token != "(").last();
-            let name = unquoted(name.unwrap_or_default());
-            self.counting_tables.push(text_literal(name.as_bytes()));
-        }
     }
 }
 
@@ -293,24 +311,25 @@ mod tests {
     }
 
     #[test]
-    fn only_a_dump_has_its_sequence_reset_limited() {
+    fn a_script_resets_only_the_counters_of_its_tables() {
         let counting = "CREATE TABLE IF NOT EXISTS \"a b\" (id INTEGER PRIMARY KEY AUTOINCREMENT);";
-        let delete = "DELETE FROM sqlite_sequence;";
-        let limited = "DELETE FROM sqlite_sequence WHERE name IN ('a b');";
-        let run = |sql: &'static str| Step::Run(sql.into(), Vec::new());
-        assert_eq!(last_step(&["BEGIN;", counting, delete]), run(limited));
-        assert_eq!(
-            last_step(&["BEGIN;", "CREATE TABLE t (a);", delete]),
-            Step::Skip
-        );
-        let of_python = "DELETE FROM \"sqlite_sequence\";";
-        assert_eq!(last_step(&["BEGIN;", counting, of_python]), run(limited));
-        assert_eq!(last_step(&[counting, delete]), run(delete));
+        let delete = "DELETE FROM \"sqlite_sequence\";";
+        let plain = ["CREATE TABLE t (a);", "INSERT INTO T VALUES (1);", delete];
+        assert_eq!(last_step(&plain), Step::Skip);
+        let run = |sql: &str| Step::Run(sql.to_owned().into(), Vec::new());
         assert_eq!(last_step(&["BEGIN;", delete]), run(delete));
-        assert_eq!(
-            last_step(&["BEGIN;", counting, "DELETE FROM t;", delete]),
-            run(delete)
-        );
+        for (script, names) in [
+            (&["BEGIN;", counting, delete][..], "'a b'"),
+            (
+                &["DROP TABLE IF EXISTS \"a b\";", counting, delete],
+                "'a b'",
+            ),
+            (&[counting, "DELETE FROM main.T;", delete], "'a b','t'"),
+            (&["INSERT OR IGNORE INTO [t] VALUES (1);", delete], "'t'"),
+        ] {
+            let limited = format!("DELETE FROM sqlite_sequence WHERE lower(name) IN ({names});");
+            assert_eq!(last_step(script), run(&limited));
+        }
     }
 
     #[test]

@@ -305,6 +305,34 @@ fn a_large_file_is_loaded_through_a_follower_and_a_bad_one_is_rejected() {
 }
 
 #[test]
+fn a_namespace_of_hrana_selects_an_existing_database() {
+    let (_directory, _nodes, addresses) = cluster(2, &[]);
+    let script = "CREATE TABLE t AS SELECT 'of north' AS a;";
+    call(&addresses[0], "POST /db/load?database=north", script).expect(200);
+    let body = r#"{"requests": [{"type": "execute", "stmt": {"sql": "SELECT a FROM t"}}]}"#;
+    for node in &addresses {
+        let read = |path: &str, name: &str| {
+            let header = format!("x-namespace: {name}\r\n");
+            call_with(node, &format!("POST {path}/v2/pipeline"), &header, body)
+        };
+        assert!(read("", "north").expect(200).text().contains("of north"));
+        read("", "south").expect(404);
+        read("/hrana/south", "north").expect(400);
+    }
+}
+
+#[test]
+fn the_log_has_no_literals() {
+    let (_directory, nodes, addresses) = cluster(1, &["--slow-statement", "1ns"]);
+    let writes = r#"["CREATE TABLE t AS SELECT 'tulip', 4711", "SELECT 1 'a' 'tulip'"]"#;
+    call(&addresses[0], "POST /db/execute?queue&wait", writes);
+    let log = nodes.words(0);
+    assert!(log.contains("CREATE TABLE t AS SELECT ?, ?"), "{log}");
+    assert!(log.contains("failed: near ..."), "{log}");
+    assert!(!log.contains("tulip"), "{log}");
+}
+
+#[test]
 fn a_script_is_loaded_in_batches_and_a_truncated_one_is_rolled_back() {
     let (_directory, _nodes, addresses) = cluster(2, &[]);
     let load = |script: &[u8]| call(&addresses[1], "POST /db/load", script);
@@ -317,7 +345,9 @@ fn a_script_is_loaded_in_batches_and_a_truncated_one_is_rolled_back() {
     load(b"").expect(400);
     let endless = "WITH RECURSIVE n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n";
     call(&addresses[1], "POST /db/load?db_timeout=50ms", endless).expect(409);
-    let failed = load(format!("{start}INSERT INTO missing VALUES(1);\nCOMMIT;").as_bytes()).json();
+    load(b"PRAGMA writable_schema = ON;").expect(400);
+    let failed = load(format!("{start}INSERT INTO missing VALUES(1);\nCOMMIT;").as_bytes());
+    let failed: Value = serde_json::from_slice(&failed.expect(400).body).unwrap();
     assert_eq!(failed["results"][0]["error"], "no such table: missing");
     assert_eq!(value("SELECT count(*) FROM sqlite_schema"), 0);
     let end = b"SELECT 1; INSERT INTO t VALUES('\xfc'); -- Latin-1\nCOMMIT";

@@ -1,6 +1,7 @@
 //! The packages, installed into an empty root, and the contents of the container image.
 //! `tests/deployments` runs them under systemd and podman.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -119,6 +120,8 @@ fn for_debian() {
     assert_has_notices(&root.join("usr"));
     let read = |path: &str| std::fs::read_to_string(Path::join(&root, path)).unwrap();
     assert!(read("etc/passwd").contains("ringlite:"));
+    let options = root.join("etc/default/ringlite").metadata().unwrap();
+    assert_eq!(options.permissions().mode() & 0o077, 0);
     let unit = read("usr/lib/systemd/system/ringlite.service");
     let starts = unit
         .lines()

@@ -130,7 +130,7 @@ impl<'a> Delimited<'a> {
             match survey.judge(around) {
                 Ok(verdict) => {
                     self.notes.extend(verdict.note);
-                    let has_texts = |at: &target::Column| at.affinity() == Some(Type::Text);
+                    let has_texts = |at: &target::Column| at.kind() == Some(Type::Text);
                     self.columns[place] = Some(Column {
                         name,
                         reading: verdict.reading,
@@ -241,7 +241,11 @@ impl<'a> Delimited<'a> {
             None => return Ok(Value::Null),
         };
         match column.reading {
-            Reading::Number(..) | Reading::Date(..) if cell.trim().is_empty() => Ok(Value::Null),
+            Reading::Number(..) | Reading::Date(..) | Reading::Boolean
+                if cell.trim().is_empty() =>
+            {
+                Ok(Value::Null)
+            }
             reading => reading.value(cell).ok_or_else(source::changed),
         }
     }

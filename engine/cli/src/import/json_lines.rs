@@ -36,13 +36,13 @@ struct Column {
     has_integers: bool,
     has_large: bool,
     /// That of an existing column.
-    affinity: Option<Type>,
+    kind: Option<Type>,
 }
 
 impl Column {
     /// JSON has no BLOBs and no infinity. An existing column reads them as the shell prints them.
     fn converted(&self, value: Value) -> Value {
-        match (&value, self.affinity) {
+        match (&value, self.kind) {
             (Value::Text(text), Some(Type::Blob)) => Reading::Blob.value(text).unwrap_or(value),
             (Value::Text(text), Some(Type::Real)) if text == "inf" => Value::Real(f64::INFINITY),
             (Value::Text(text), Some(Type::Real)) if text == "-inf" => {
@@ -135,7 +135,7 @@ impl<'a> JsonLines<'a> {
             known.unwrap_or_else(|| {
                 self.columns.push(Column {
                     name,
-                    affinity: target.column(key).and_then(target::Column::affinity),
+                    kind: target.column(key).and_then(target::Column::kind),
                     ..Column::default()
                 });
                 self.columns.len() - 1

@@ -78,6 +78,9 @@ pub(super) enum Type {
     Real,
     Date,
     Blob,
+    /// Only a table declares it.
+    #[value(skip)]
+    Boolean,
     Skip,
 }
 

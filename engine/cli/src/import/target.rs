@@ -88,9 +88,9 @@ impl Target {
 }
 
 impl Column {
-    /// What SQLite makes of all values in it (datatype3.html, section 3.1). `None` if it keeps
-    /// numbers and texts alike, as a column of dates does.
-    pub(super) fn affinity(&self) -> Option<Type> {
+    /// What its declared type means: its affinity (datatype3.html, section 3.1), or else the
+    /// standard meaning of the name.
+    pub(super) fn kind(&self) -> Option<Type> {
         let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
         [
             (&["INT"][..], Type::Integer),
@@ -100,6 +100,12 @@ impl Column {
         ]
         .into_iter()
         .find_map(|(parts, affinity)| has(parts).then_some(affinity))
+        .or_else(|| match self.declared.split([' ', '(']).next()? {
+            "DECIMAL" | "DEC" | "NUMERIC" | "NUMBER" | "MONEY" => Some(Type::Real),
+            "BOOLEAN" | "BOOL" => Some(Type::Boolean),
+            "DATE" | "DATETIME" | "TIMESTAMP" => Some(Type::Date),
+            _ => None,
+        })
     }
 }
 

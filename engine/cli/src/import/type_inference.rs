@@ -33,6 +33,7 @@ pub(super) enum Reading {
     /// With the type that a new table gives it.
     Number(Mark, &'static str),
     Date(Order, Mark),
+    Boolean,
     /// `x'0a0b'` is a BLOB, and anything else a text.
     Blob,
 }
@@ -42,6 +43,7 @@ impl Reading {
         match self {
             Self::Text | Self::Date(..) => "TEXT",
             Self::Number(_, declared) => declared,
+            Self::Boolean => "BOOLEAN",
             Self::Blob => "BLOB",
         }
     }
@@ -56,6 +58,7 @@ impl Reading {
                 Some(written) => written.iso(order)?,
                 None => date::of_serial(real(&number::read(cell.trim(), mark)?))?,
             }),
+            Self::Boolean => Value::Integer(boolean(cell.trim())?.into()),
             Self::Blob => blob(cell).map_or_else(|| Value::Text(cell.to_owned()), Value::Blob),
         })
     }
@@ -212,23 +215,25 @@ pub(super) struct Survey<'a> {
     /// What an option says that it is.
     told: Option<Type>,
     /// What its table says.
-    affinity: Option<Type>,
+    declared: Option<Type>,
     is_new: bool,
-    is_named_as_date: bool,
+    /// Whether its type or its name suggests dates.
+    may_have_serials: bool,
     filled: Count,
     numbers: [Numbers; 2],
     /// Cells that are two numbers.
     two_faced: Count,
     has_comma: bool,
     dates: Dates,
+    other_than_booleans: Count,
 }
 
 type Judged<T> = Result<T, String>;
 
 impl<'a> Survey<'a> {
     pub(super) fn new(name: String, options: &'a Options, column: Option<&Column>) -> Self {
-        let words = format!("{name} {}", column.map_or("", |column| &column.declared));
-        let words = words.replace("Date", " date ").to_lowercase();
+        let declared = column.and_then(Column::kind);
+        let words = name.replace("Date", " date ").to_lowercase();
         let mut words = words.split(|c: char| !c.is_alphabetic());
         Self {
             told: options
@@ -236,14 +241,18 @@ impl<'a> Survey<'a> {
                 .or(options.text.then_some(Type::Text)),
             name,
             options,
-            affinity: column.and_then(Column::affinity),
+            declared,
             is_new: column.is_none(),
-            is_named_as_date: words.any(|word| DATE_WORDS.contains(&word)),
+            may_have_serials: match declared {
+                Some(kind) => kind == Type::Date,
+                None => words.any(|word| DATE_WORDS.contains(&word)),
+            },
             filled: Count::default(),
             numbers: Default::default(),
             two_faced: Count::default(),
             has_comma: false,
             dates: Dates::default(),
+            other_than_booleans: Count::default(),
         }
     }
 
@@ -260,6 +269,9 @@ impl<'a> Survey<'a> {
         self.filled.add(line, cell);
         if matches!(self.told, Some(Type::Text | Type::Blob | Type::Skip)) {
             return;
+        }
+        if self.declared == Some(Type::Boolean) && boolean(cell).is_none() {
+            self.other_than_booleans.add(line, cell);
         }
         let with_point = number::read(cell, Mark::Point);
         let with_comma = match cell.is_ascii() && !cell.contains(['.', ',']) {
@@ -295,10 +307,18 @@ impl<'a> Survey<'a> {
         if let Some(verdict) = self.kept_as_text(around) {
             return Ok(verdict);
         }
-        let reading = match self.told.or(self.affinity) {
+        let reading = match self.told.or(self.declared) {
             Some(Type::Text | Type::Skip) if self.told.is_some() => Reading::Text,
             Some(Type::Blob) => Reading::Blob,
             Some(Type::Integer | Type::Real) => self.as_numbers(around)?,
+            Some(Type::Boolean) => match &self.other_than_booleans.first {
+                Some(other) => return Err(self.stranger(other, "boolean")),
+                None => Reading::Boolean,
+            },
+            // Such a column can hold Unix times.
+            Some(Type::Date) if self.told.is_none() && self.is_mostly_numbers(around) => {
+                self.as_numbers(around)?
+            }
             Some(Type::Date) => self.as_dates()?,
             _ if self.is_mostly_dates() => self.as_dates()?,
             None if self.is_mostly_numbers(around) => self.as_numbers(around)?,
@@ -446,7 +466,7 @@ impl<'a> Survey<'a> {
             .written
             .first
             .as_ref()
-            .filter(|_| is_unasked && self.affinity.is_some());
+            .filter(|_| is_unasked && self.declared == Some(Type::Text));
         match (doubt, of_texts) {
             (Some((cell, what)), _) => Err(self.doubt(cell, what)),
             (_, Some(cell)) => {
@@ -518,11 +538,7 @@ impl<'a> Survey<'a> {
             return Err(self.doubt(cell, &what));
         }
         match &self.filled.first {
-            Some(cell)
-                if self.is_named_as_date
-                    && !numbers.has_other_than_serials
-                    && self.affinity.is_none() =>
-            {
+            Some(cell) if self.may_have_serials && !numbers.has_other_than_serials => {
                 let as_date = self.option("date");
                 let what =
                     format!("may be a spreadsheet serial date\n  {as_date} or {as_number} decides");
@@ -570,6 +586,14 @@ fn real(number: &Number) -> f64 {
         Value::Integer(integer) => integer as f64,
         Value::Real(real) => real,
         _ => f64::NAN,
+    }
+}
+
+fn boolean(cell: &str) -> Option<bool> {
+    match cell.to_ascii_lowercase().as_str() {
+        "true" | "t" | "yes" | "y" | "1" => Some(true),
+        "false" | "f" | "no" | "n" | "0" => Some(false),
+        _ => None,
     }
 }
 

@@ -73,6 +73,9 @@ fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
 
 fn imported(entry: Entry) -> Result<Imported, FatalError> {
     let user = &entry.username;
+    if user.contains('\0') {
+        return Err(format!("the name {user:?} contains a NUL: remove it").into());
+    }
     let all_sql =
         Permissions::READ | Permissions::WRITE | Permissions::SCHEMA | Permissions::CREATE;
     let mut rights = Permissions::NONE;
@@ -179,6 +182,7 @@ mod tests {
             ("", "not an rqlite user file"),
             ("{}", "not an rqlite user file"),
             ("[{\"password\": \"x\"}]", "username"),
+            (r#"[{"username": "a\u0000b"}]"#, "NUL"),
             (
                 &format!(
                     "[{{\"username\": \"ada\", \"password\": \"$2b$12${}\"}}]",

@@ -128,11 +128,9 @@ pub(super) async fn deliver(
         };
         match &outcome {
             Outcome::Invalid(message) | Outcome::Cancelled { message, .. } => {
-                warn!("a queued write to {database:?} failed: {message}");
+                log_failure(database, message);
             }
-            Outcome::Lost(Loss::Failed(_, message)) => {
-                warn!("a queued write to {database:?} failed: {message}");
-            }
+            Outcome::Lost(Loss::Failed(_, message)) => log_failure(database, message),
             Outcome::Lost(Loss::Unknown) => unknown(1),
             Outcome::Done | Outcome::NotExecuted => {}
         }
@@ -145,6 +143,17 @@ pub(super) async fn deliver(
         });
     }
     losses
+}
+
+/// Omits the message from its first quote on, because SQLite quotes values.
+fn log_failure(database: &str, message: &str) {
+    match message.split_once(['\'', '"']) {
+        Some((start, _)) => {
+            let start = start.trim_end_matches('\\');
+            warn!("a queued write to {database:?} failed: {start}...");
+        }
+        None => warn!("a queued write to {database:?} failed: {message}"),
+    }
 }
 
 /// Sends `body` with the options of `write` until it is executed, however long that takes. A

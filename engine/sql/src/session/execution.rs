@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringlite_syntax::normalise::normalise;
 use ringlite_replica::{
     BusyReason, Error,
     request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
@@ -80,7 +81,7 @@ impl SqlSession {
         let taken = self.take(Origin::Text, script, from);
         if taken.is_err() {
             // The compilation may have been slow.
-            let (stopper, text) = (self.stopper(), || script.rest(from).into());
+            let (stopper, text) = (self.stopper(), || normalise(script.rest(from), |_| false));
             stopper.end_statement(stopper.watch.statement_begun_at(), text);
         }
         taken

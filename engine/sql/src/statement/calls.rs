@@ -77,7 +77,10 @@ impl Statement {
         let Some(OpenCall { stopper, begun_at }) = self.call.take() else {
             return;
         };
-        let time = stopper.end_statement(begun_at, || self.text().unwrap_or_default());
+        let time = stopper.end_statement(begun_at, || match &self.meter {
+            Some(meter) => meter.sql().to_owned(),
+            None => normalise(&self.text().unwrap_or_default(), |_| false),
+        });
         let (writes, may_commit) = (!self.is_readonly(), self.control.is_some());
         let is_uncommitted = writes && !may_commit && self.has_write_lock();
         let rows = || match self.is_write_of_rows {

@@ -1,6 +1,5 @@
 //! Logs slow statements.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -22,16 +21,17 @@ impl Watch {
 
 impl Stopper {
     /// Records the end of a statement, and logs it if it was slow. Returns its duration.
+    /// `normalised` gives its text without values.
     pub(crate) fn end_statement(
         &self,
         begun_at: Instant,
-        text: impl FnOnce() -> Arc<str>,
+        normalised: impl FnOnce() -> String,
     ) -> Duration {
         let (watch, now) = (&self.watch, self.watch.now());
         watch.statement_ended_at.store(now, Ordering::Relaxed);
         let time = Duration::from_nanos(now).saturating_sub(begun_at - watch.base);
         if time >= Duration::from_nanos(watch.slow_time_ns.load(Ordering::Relaxed)) {
-            let (database, text) = (self.tracker.database(), text());
+            let (database, text) = (self.tracker.database(), normalised());
             let text = shorten(&text, CHARACTERS_MAX);
             warn!("slow statement in {database:?} took {time:.3?}: {text:?}");
         }

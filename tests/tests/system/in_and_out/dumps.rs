@@ -341,7 +341,10 @@ fn the_widest_tables_are_dumped() {
 fn after_each_way(desk: &Desk, query: &str) -> [String; 3] {
     [
         ("shell", "$R shell $A --db shell < dump.sql"),
-        ("restored", "$R restore $A restored dump.sql >/dev/null"),
+        (
+            "restored",
+            "$R restore $A restored dump.sql --replace >/dev/null",
+        ),
         (
             "http",
             "curl -sS --noproxy '*' \"$A/db/load?database=http\" --data-binary @dump.sql | tee out \
@@ -439,11 +442,32 @@ fn a_dump_with_a_child_table_first_names_the_remedy() {
     let dump = "BEGIN TRANSACTION;\nCREATE TABLE c (p REFERENCES p);\nINSERT INTO c VALUES(1);\n\
                 CREATE TABLE p (id INTEGER PRIMARY KEY);\nINSERT INTO p VALUES(1);\nCOMMIT;\n";
     desk.write("dump.sql", dump);
-    for message in after_each_way(&desk, "SELECT * FROM c") {
+    let [shell, restored, http] = after_each_way(&desk, "SELECT * FROM c");
+    assert_eq!(restored, "1\n");
+    for message in [shell, http] {
         assert!(message.contains("PRAGMA foreign_keys=OFF"), "{message}");
     }
     desk.write("dump.sql", format!("PRAGMA foreign_keys=OFF;\n{dump}"));
     assert_eq!(after_each_way(&desk, "SELECT * FROM c"), ["1\n"; 3]);
+}
+
+#[test]
+fn a_dump_may_start_with_any_statement_and_leaves_other_counters_alone() {
+    let desk = Desk::new();
+    let other = "CREATE TABLE other (id INTEGER PRIMARY KEY AUTOINCREMENT);
+                 INSERT INTO other VALUES (500); DELETE FROM other";
+    for name in ["shell", "http"] {
+        desk.run(&format!("$R shell $A --db {name} '{other}'"))
+            .succeeded();
+    }
+    let dump = "DROP TABLE IF EXISTS t;\nCREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT);\n\
+                INSERT INTO t VALUES(1);\nDELETE FROM sqlite_sequence;\n\
+                INSERT INTO sqlite_sequence VALUES('t',7);\n";
+    desk.write("dump.sql", dump);
+    let counters = after_each_way(&desk, "SELECT * FROM sqlite_sequence ORDER BY 1");
+    assert_eq!(counters, ["other|500\nt|7\n", "t|7\n", "other|500\nt|7\n"]);
+    desk.run("cat - dump.sql <<<'.dbconfig defensive off' | $R restore $A recovered -")
+        .succeeded();
 }
 
 #[test]

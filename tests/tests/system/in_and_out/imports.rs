@@ -51,6 +51,28 @@ fn a_table_takes_columns_by_their_names_or_by_their_places() {
 }
 
 #[test]
+fn declared_types_decide_how_cells_are_read() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (amount DECIMAL(10,2), active BOOLEAN, at DATETIME)")
+        .succeeded();
+    let import = |rows: &str| {
+        desk.write("t.csv", format!("amount;active;at\n{rows}"));
+        desk.script("DELETE FROM t;\n.import t.csv t\nSELECT * FROM t")
+    };
+    let stored = import("1.250;TRUE;31.01.2024\n12,30;no;2024-02-01 10:00\n").succeeded();
+    assert_eq!(stored, "1250|1|2024-01-31\n12.3|0|2024-02-01 10:00\n");
+    assert_eq!(import("1;0;1700000000\n").succeeded(), "1|0|1700000000\n");
+    for (rows, kind) in [
+        ("1;1;\n-;1;\n-;1;\n", "number"),
+        ("12345678901234567891;1;\n", "number"),
+        ("1;maybe;\n", "boolean"),
+        ("1;1;next week\n", "date"),
+    ] {
+        assert_told(&import(rows), &[&format!("is not a valid {kind}")]);
+    }
+}
+
+#[test]
 fn rows_may_point_to_later_ones_and_dates_are_not_changed_unasked() {
     let desk = Desk::new();
     let rows = (1..=3000).map(|id| format!("{id},{},31.01.2024\n", id % 3000 + 1));

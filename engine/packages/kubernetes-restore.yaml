@@ -11,6 +11,7 @@ spec:
       containers:
         - name: ringlite
           # These replace the manifest's arguments, because this node must not wait for others.
+          command: [ringlite, serve]
           args:
             - --advertise-address=$(NAME).ringlite:9001
             - --restore-from=$(RINGLITE_BACKUP_TO)

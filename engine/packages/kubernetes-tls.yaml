@@ -1,4 +1,4 @@
-# A patch for kubernetes.yaml that enables mutual TLS, with the files in the Secret ringlite-tls.
+# A patch for kubernetes.yaml that requires a client certificate even of users with a password.
 # docs/guides/containers.md describes how to use it.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -10,29 +10,14 @@ spec:
       containers:
         - name: ringlite
           env:
-            - name: RINGLITE_TLS_CA
-              value: /tls/ca.crt
-            - name: RINGLITE_TLS_CERT
-              value: /tls/tls.crt
-            - name: RINGLITE_TLS_KEY
-              value: /tls/tls.key
             - name: RINGLITE_TLS_REQUIRE_CLIENT_CERT
               value: "true"
             # The kubelet has no client certificate. This port responds to its probes without one.
             - name: RINGLITE_HTTP
               value: 0.0.0.0:9002
           readinessProbe:
-            httpGet: {scheme: HTTPS, port: 9002}
+            httpGet: {port: 9002}
           startupProbe:
-            httpGet: {scheme: HTTPS, port: 9002}
+            httpGet: {port: 9002}
           livenessProbe:
-            httpGet: {scheme: HTTPS, port: 9002}
-          volumeMounts:
-            - name: tls
-              mountPath: /tls
-              readOnly: true
-      volumes:
-        - name: tls
-          secret:
-            secretName: ringlite-tls
-            defaultMode: 0440
+            httpGet: {port: 9002}

@@ -1,6 +1,6 @@
 # A cluster of three nodes: kubectl apply --filename kubernetes.yaml
 # Build the image from the Containerfile, push it to your registry, and name it under `image`.
-# docs/guides/containers.md describes scaling, TLS and backups.
+# It needs the Secret ringlite-tls. docs/guides/containers.md describes that, scaling and backups.
 #
 # Applications connect to this Service, at ringlite-client:9001. It lists only pods that are ready.
 apiVersion: v1
@@ -68,11 +68,19 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: RINGLITE_CREDENTIALS
+              value: /tls/node.pem
+          # Only the first three pods can bootstrap a cluster. The others wait to join it.
+          command:
+            - sh
+            - -c
+            - |
+              case $NAME in *-[012]) set -- "$@" --expect=3 ;; esac; exec ringlite serve "$@"
+            - sh
           args:
             # dqlite clients are redirected to this name. For those in other namespaces, use
             # $(NAME).ringlite.NAMESPACE.svc:9001.
             - --advertise-address=$(NAME).ringlite:9001
-            - --expect=3
             - --discover=dns:ringlite:9001
             # A quarter of the memory limit is a reserve for work that exceeds this setting.
             - --memory=384MiB
@@ -89,6 +97,7 @@ spec:
           # update keeps the quorum.
           readinessProbe:
             httpGet:
+              scheme: HTTPS
               path: /readyz?sync&allow_spare
               port: 9001
             periodSeconds: 2
@@ -97,6 +106,7 @@ spec:
           # A node that restores a backup opens its port only afterwards. This allows it an hour.
           startupProbe:
             httpGet:
+              scheme: HTTPS
               path: /livez
               port: 9001
             periodSeconds: 2
@@ -105,6 +115,7 @@ spec:
           # Restarts a node that hangs. It passes without a quorum, which no restart would restore.
           livenessProbe:
             httpGet:
+              scheme: HTTPS
               path: /livez
               port: 9001
             periodSeconds: 10
@@ -118,6 +129,18 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - name: tls
+              mountPath: /tls
+              readOnly: true
+      volumes:
+        - name: tls
+          secret:
+            secretName: ringlite-tls
+            defaultMode: 0440
+            items:
+              - {key: ca.crt, path: ca.pem}
+              - {key: tls.crt, path: node.pem}
+              - {key: tls.key, path: node.key}
   volumeClaimTemplates:
     - metadata:
         name: data

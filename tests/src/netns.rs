@@ -89,11 +89,18 @@ impl Network {
         format!("{}:{PORT}", self.ip_address(host))
     }
 
-    /// The words that run a program on `host`.
+    /// The words that run a program on `host`. A node there trusts this network.
     pub fn wrapper(&self, host: usize) -> Vec<String> {
-        ["ip", "netns", "exec", &self.name(host)]
-            .map(str::to_owned)
-            .to_vec()
+        [
+            "ip",
+            "netns",
+            "exec",
+            &self.name(host),
+            "env",
+            "RINGLITE_INSECURE=true",
+        ]
+        .map(str::to_owned)
+        .to_vec()
     }
 
     /// Runs `act` on a thread that is on `host`. Sockets that it makes stay there, wherever they

@@ -54,6 +54,16 @@ impl Node {
         NodeBuilder::new(data.as_ref())
     }
 
+    /// Allows the next node in the empty directory `data` to start a new cluster, like `ringlite
+    /// init`. A node that other machines can reach needs that, because its disk may only be lost or
+    /// not mounted. Call it once, on an operator's command, and never at each start.
+    ///
+    /// # Errors
+    /// The directory belongs to a node, or cannot be written.
+    pub fn init(data: impl AsRef<Path>) -> std::result::Result<(), NodeError> {
+        ringlite_node::startup::init(data.as_ref())
+    }
+
     /// Opens a database, and creates it if it does not exist.
     ///
     /// On a follower, the handle forwards calls to the leader automatically, except for reads at

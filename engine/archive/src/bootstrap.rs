@@ -12,17 +12,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ringlite_log::predecessors;
-use ringlite_node::startup::{NodeError, NodeHandle, NodeSettings};
+use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings};
 use ringlite_runtime::typed_input::minutes_warning;
 use ringlite_runtime::whole_file::WholeFile;
 use ringlite_session::Router;
-use ringlite_store::Location;
+use ringlite_store::{Location, Store};
 use ringlite_users::USERS_DATABASE;
 
 use crate::archive::Archive;
 use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::moment::At;
+use crate::ownership::RELEASED;
 
 const RESTORING: &str = "restoring";
 /// The name of that subdirectory once it is complete.
@@ -83,6 +84,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     if let Some(problem) = archive.unreadable.get(&users_shard) {
         return Err(problem.as_str().into());
     }
+    check_destination(backup)?;
     let directory = settings.data.join(RESTORING);
     if ringlite_log::stays_in_use(&directory) {
         return Err(format!("another node is restoring into {}", directory.display()).into());
@@ -114,11 +116,40 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         file.finish()?;
     }
     // They differ if a takeover was interrupted.
-    for cluster in BTreeSet::from_iter(archive.manifests.iter().map(|it| it.cluster)) {
+    for cluster in BTreeSet::from_iter(archive.manifests.iter().map(last_owner)) {
         predecessors::add(&directory, cluster)?;
     }
     std::fs::rename(&directory, settings.data.join(RESTORED))?;
     Ok(install(&settings.data)?)
+}
+
+/// Fails if the destination of the new cluster's backup has an owner. An unreadable one does not
+/// prevent a restore, since the backup reports that.
+fn check_destination(backup: &BackupSettings) -> Result<(), Failure> {
+    let Some(destination) = &backup.destination else {
+        return Ok(());
+    };
+    let (location, key) = (destination.parse::<Location>()?, backup.key_file.as_deref());
+    let store = Store::open(&location, key, &std::env::temp_dir()).ok();
+    let manifest = store.and_then(|store| Manifest::load(&store, 0).ok()?);
+    if manifest.is_none_or(|(it, _)| it.cluster == RELEASED) {
+        return Ok(());
+    }
+    let key = key.map(|file| format!(" --key '{}'", file.display()));
+    Err(format!(
+        "--backup-to {location} belongs to another cluster. For a test, use another destination. \
+         If this node has lost its disk, replace --restore-from with --join. If that cluster is \
+         gone for good, first run: ringlite archive release '{location}'{}",
+        key.unwrap_or_default()
+    )
+    .into())
+}
+
+fn last_owner(manifest: &Manifest) -> u64 {
+    match (manifest.cluster, manifest.former_clusters.last()) {
+        (RELEASED, Some(former)) => *former,
+        (cluster, _) => cluster,
+    }
 }
 
 /// Returns the problems of the databases that it omits. It never omits the users, or everything.

@@ -23,6 +23,7 @@ use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings
 use ringlite_store::{Location, Store};
 
 use self::context::{Context, ShardBackup};
+pub use self::destination::has_had_destination;
 use self::writer::Writer;
 
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -30,9 +30,10 @@ use ringlite_node::startup::{NodeError, NodeSettings, RunningNode};
 pub use ringlite_store::{Location, generate_key};
 
 pub use self::archive::{Archive, Range, Restored};
+pub use self::continuous::has_had_destination;
 pub use self::error::{Damage, Error};
 pub use self::moment::{At, Moment};
-pub use self::ownership::assign;
+pub use self::ownership::{assign, release};
 pub use self::verification::Verified;
 
 /// Starts a node, after the restore and with the backup that its settings ask for.

@@ -12,6 +12,24 @@ use crate::manifest::Manifest;
 /// The most attempts to update a manifest that a node changes concurrently.
 const ATTEMPTS_MAX: usize = 10;
 
+/// The owner of a released backup.
+pub(crate) const RELEASED: u64 = 0;
+
+/// Fences the owner of a destination, so that the next restored cluster can continue it.
+///
+/// # Errors
+/// There is no backup, the store fails, or the nodes could not read a manifest that this user
+/// writes.
+pub fn release(location: &Location, key_file: Option<&Path>) -> Result<()> {
+    let store = Store::open(location, key_file, &std::env::temp_dir())?;
+    let (first, _) = Manifest::load(&store, 0)?
+        .ok_or_else(|| Error::Conflict(format!("{location} has no backup to release")))?;
+    // The first shard decides whether a restored node starts, so it comes last.
+    (0..first.shards)
+        .rev()
+        .try_for_each(|shard| hand_over(&store, shard, RELEASED))
+}
+
 /// Gives a destination to a cluster, which continues it with new timelines, and fences its previous
 /// owner. Returns whether there was a backup; otherwise the cluster starts one.
 ///
@@ -27,29 +45,30 @@ pub fn assign(location: &Location, key_file: Option<&Path>, cluster: u64) -> Res
         return Ok(false);
     };
     for shard in 0..first.shards {
-        check_user(&store, &layout::manifest(shard))?;
-        hand_over(&store, shard, |_| Some(cluster))?;
+        hand_over(&store, shard, cluster)?;
     }
     Ok(true)
 }
 
-/// Gives a shard's manifest to the cluster that `choose` returns. Returns whether it did.
-pub(crate) fn hand_over(
-    store: &Store,
-    shard: u32,
-    choose: impl Fn(&Manifest) -> Option<u64>,
-) -> Result<bool> {
+/// Gives a shard's manifest to a cluster. The owner of the first shard replaces a missing or
+/// corrupt one.
+fn hand_over(store: &Store, shard: u32, cluster: u64) -> Result<()> {
+    check_user(store, &layout::manifest(shard))?;
     let mut attempts = 1;
-    while let Some((mut manifest, version)) = Manifest::load(store, shard)?
-        && let Some(cluster) = choose(&manifest)
-    {
+    loop {
+        let (mut manifest, version) = match Manifest::load(store, shard) {
+            Ok(Some(stored)) => stored,
+            Ok(None) | Err(Error::Damaged(_) | Error::Store(StoreError::Corrupt { .. })) => {
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
         manifest.hand_over(cluster);
         match store.swap(&layout::manifest(shard), Some(&version), &manifest.encode()) {
             Err(StoreError::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
-            swapped => return Ok(swapped.map(|_| true)?),
+            swapped => return Ok(swapped.map(drop)?),
         }
     }
-    Ok(false)
 }
 
 /// In a directory, only a file's owner can read it, so this process must run as the nodes' user.

@@ -37,6 +37,14 @@ impl Node {
         })
     }
 
+    /// See [`ringlite::Node::init`].
+    ///
+    /// # Errors
+    /// The directory belongs to a node, or cannot be written.
+    pub fn init(directory: &Path) -> Result<()> {
+        Ok(ringlite::Node::init(directory)?)
+    }
+
     /// Stops the node and waits for the shutdown. Does nothing if it was already stopped.
     ///
     /// # Errors

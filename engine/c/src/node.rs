@@ -55,6 +55,14 @@ pub extern "C" fn ringlite_settings_free(settings: Option<Box<Settings>>) {
     free(settings);
 }
 
+/// Allows the next node in the empty `directory` to start a new cluster, like `ringlite init`. A
+/// node that other machines can reach needs that. Call it once, on an operator's command.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_init(directory: *const c_char) -> c_int {
+    // SAFETY: the header requires a valid path.
+    call(|| ringlite_bindings::Node::init(unsafe { boundary::path(directory, "directory") }?))
+}
+
 /// Starts a node, and creates its directory if missing. A standalone node is ready on return; a
 /// cluster member may still be waiting for the others. Free it with ringlite_node_free.
 #[unsafe(no_mangle)]

@@ -55,7 +55,7 @@ enum Command {
     Restore(Restore),
     /// Give a destination to a cluster that reports that it cannot write there
     ///
-    /// This undoes the takeover by a restored cluster, or accepts a new, empty directory. The
+    /// This undoes a release or a takeover, or accepts a new, empty directory. The
     /// cluster's error shows the complete command. The history stays, and any other cluster stops
     /// writing there. Use the nodes' key file. For a backup in a directory, run the command as the
     /// nodes' system user.
@@ -65,6 +65,15 @@ enum Command {
         /// The cluster's id, from its error
         #[arg(long, value_name = "ID", value_parser = parse_cluster)]
         cluster: u64,
+    },
+    /// Take a destination from its cluster, so that a restored cluster can continue the backup
+    ///
+    /// The owner stops writing there, and the history stays. The next cluster that starts with
+    /// --restore-from and this --backup-to becomes the owner. Use the nodes' key file. For a backup
+    /// in a directory, run the command as the nodes' system user.
+    Release {
+        #[command(flatten)]
+        source: Source,
     },
     /// Create a key for `ringlite serve --backup-key`
     Keygen {
@@ -147,6 +156,7 @@ pub(crate) fn run(args: ArchiveArgs) -> Outcome {
         } => verify(source.open()?, database.as_deref(), repair),
         Command::Restore(restore) => restore.run(),
         Command::Assign { source, cluster } => assign(&source, cluster),
+        Command::Release { source } => release(&source),
         Command::Keygen { file } => generate_key(&file),
     }
 }
@@ -173,6 +183,15 @@ fn assign(source: &Source, cluster: u64) -> Outcome {
     };
     tell(format_args!(
         "{location} now belongs to cluster {cluster:016x}, which {next}"
+    ));
+    Ok(())
+}
+
+fn release(source: &Source) -> Outcome {
+    let location: Location = source.location.parse()?;
+    ringlite_archive::release(&location, source.key.as_deref())?;
+    tell(format_args!(
+        "{location} is released: the next restored cluster continues it"
     ));
     Ok(())
 }

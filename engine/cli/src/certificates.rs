@@ -165,13 +165,8 @@ fn sign(
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = params.signed_by(&key, authority).map_err(failed)?;
     write_pair(directory, file, &certificate.pem(), &key)?;
-    let path = |name: &str| directory.join(name).display().to_string();
-    tell(format_args!(
-        "{name}: --tls-ca {} --tls-cert {} --tls-key {}",
-        path(&format!("{AUTHORITY}.pem")),
-        path(&format!("{file}.pem")),
-        path(&format!("{file}.key")),
-    ));
+    let path = directory.join(format!("{file}.pem"));
+    tell(format_args!("{name}: --credentials {}", path.display()));
     Ok(())
 }
 

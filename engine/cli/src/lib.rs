@@ -15,6 +15,7 @@ mod extract_dqlite;
 mod generated;
 mod http_client;
 pub(crate) mod import;
+mod init;
 mod inspect;
 mod logging;
 mod members;
@@ -75,6 +76,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(serve::ServeArgs),
+    Init(init::InitArgs),
     Shell(shell::ShellArgs),
     Import(import::ImportArgs),
     Watch(watch::WatchArgs),
@@ -146,9 +148,11 @@ fn run(arguments: Arguments) -> Result<(), FatalError> {
     }
     logging::init(&NodeSettings::new(Path::new("")));
     reject_unknown_variables(std::env::vars_os())?;
-    if let Command::Certificates(args) = &arguments.command {
-        // It creates the files that the TLS options name.
-        return certificates::run(args);
+    // These run before the files exist that the TLS options name.
+    match &arguments.command {
+        Command::Certificates(args) => return certificates::run(args),
+        Command::Init(args) => return init::run(args),
+        _ => {}
     }
     let files = arguments.tls.files()?;
     files.iter().try_for_each(tls::protect_clients)?;
@@ -164,7 +168,7 @@ fn run(arguments: Arguments) -> Result<(), FatalError> {
         Command::Recover(args) => recover::run(&args),
         Command::ExtractDqlite(args) => extract_dqlite::run(&args),
         Command::User(args) => user::run(args),
-        Command::Serve(_) | Command::Certificates(_) => Ok(()),
+        Command::Serve(_) | Command::Init(_) | Command::Certificates(_) => Ok(()),
         Command::Check(args) => check::run(&args),
         Command::Demo(args) => demo::run(args).map_err(Into::into),
         Command::Completions(args) => generated::print_completions(&args).map_err(Into::into),

@@ -9,7 +9,7 @@ use ringlite_node::startup::settings::{SETTINGS, Setting, reject_key};
 use ringlite_node::startup::{NodeError, NodeSettings};
 
 /// The settings that clients have too, so that all commands accept their options.
-const GLOBAL: [&str; 3] = ["tls-ca", "tls-cert", "tls-key"];
+const GLOBAL: [&str; 4] = ["credentials", "tls-ca", "tls-cert", "tls-key"];
 
 /// The settings on the command line, with their values. `IS_GLOBAL` selects the options that are
 /// added to the command: those of all commands, or the remaining ones of `serve`.

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use ringlite_log::forced_recovery::ForcedRecovery;
+use ringlite_log::predecessors;
 use ringlite_users::USERS_DATABASE;
 
 use super::{FatalError, tell};
@@ -24,6 +25,11 @@ pub(crate) struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Continue the cluster's continuous backup, which stops the other members from writing to it
+    ///
+    /// Without --yes, the command asks for this.
+    #[arg(long)]
+    keep_backup: bool,
 }
 
 /// Reports what may be lost, asks for confirmation, and recovers the node.
@@ -67,9 +73,13 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
             forced[0].place().count
         );
     }
-    if !args.yes && !confirms().map_err(|error| format!("cannot ask: {error}"))? {
+    if !args.yes && !confirms("Continue?")? {
         return Err("nothing was changed: confirm on a terminal, or use --yes".into());
     }
+    let has_backup = ringlite_archive::has_had_destination(&args.directory);
+    let question = "Keep the backup's destination? Decline if this is a test on a copy.";
+    let keeps_backup = args.keep_backup || has_backup && !args.yes && confirms(question)?;
+    predecessors::set_keeps_backup(&args.directory, keeps_backup)?;
     ForcedRecovery::apply_all(forced, |place, done| {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
@@ -83,6 +93,12 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
             done.kept.display()
         ));
     })?;
+    if has_backup && !keeps_backup {
+        tell(format_args!(
+            "it will NOT back up to the old cluster's destination: use another --backup-to, or run \
+             the `ringlite archive assign` that its status shows"
+        ));
+    }
     tell(format_args!(
         "start it with: ringlite serve {} --listen HOST:PORT",
         args.directory.display(),
@@ -191,11 +207,11 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
     )
 }
 
-fn confirms() -> io::Result<bool> {
+fn confirms(question: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() {
         return Ok(false);
     }
-    eprint!("Continue? Type yes: ");
+    eprint!("{question} Type yes: ");
     io::stderr().flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

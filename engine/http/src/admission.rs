@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use ringlite_node::server::logins::Login;
 use ringlite_protocol::Principal;
 use ringlite_replica::Error;
-use ringlite_replica::request::WriteTag;
+use ringlite_replica::request::{Account, WriteTag};
 use ringlite_runtime::tls::{Stream, Subject, host_of};
 use ringlite_users::Refused;
 
@@ -125,19 +125,10 @@ pub(super) async fn admit(
         true => users.account_without_create(&principal),
         false => users.account(&principal),
     };
-    match users.check_known(account) {
-        Err(Refused::Because(reason)) if !routes::is_health_check(parts.uri.path()) => {
-            let who = format!("{} from {}", users.name(account), caller.address);
-            http.logins.denials.record(&who, &reason);
-            return Err(unauthorized(parts));
-        }
-        // Users are not loaded yet, and may exist. A node without TLS has none.
-        Err(Refused::Starting)
-            if users.is_protected() && !routes::is_health_check(parts.uri.path()) =>
-        {
-            return Err(starting());
-        }
-        _ => {}
+    if !routes::is_health_check(parts.uri.path())
+        && let Some(rejection) = reject_unknown(http, caller, parts, account)
+    {
+        return Err(rejection);
     }
     // A client that has failed to set its keys would lose all repeated writes.
     if (parts.headers.get(IDEMPOTENCY_KEY)).is_some_and(HeaderValue::is_empty) {
@@ -159,6 +150,28 @@ pub(super) async fn admit(
         address: caller.address,
         has_created: Cell::default(),
     })
+}
+
+/// The response to a client that has to authenticate, and has not.
+fn reject_unknown(
+    http: &Http,
+    caller: &Caller,
+    parts: &Parts,
+    account: Account,
+) -> Option<Response> {
+    let users = http.node.shards.users();
+    match users.check_known(account).err()? {
+        Refused::Because(reason) => {
+            let who = format!("{} from {}", users.name(account), caller.address);
+            http.logins.denials.record(&who, &reason);
+            Some(match users.is_open() {
+                true => plain(StatusCode::FORBIDDEN, reason),
+                false => unauthorized(parts),
+            })
+        }
+        // Users are not loaded yet, and may exist. A node without TLS has none.
+        Refused::Starting => users.is_protected().then(starting),
+    }
 }
 
 /// HAProxy's health checks use the method OPTIONS. Unlike a CORS preflight, they need the result.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
+use ringlite_runtime::whole_file::WholeFile;
 use ringlite_vfs::{Disk, is_disk_full};
 
 use super::branch::Branch;
@@ -24,6 +25,23 @@ use super::reserved_space::ReservedSpace;
 use super::shard_directory::{self, ShardDirectory, count_shards};
 use super::{StorageError, copy_on_write, predecessors, set_aside, version_check};
 
+/// The file that [`init`] creates, and that the first start removes.
+const INIT: &str = "init";
+
+/// Allows the next node in this directory to bootstrap a cluster. Creates the directory if
+/// necessary.
+pub fn init(root: &Path) -> Result<(), StorageError> {
+    reject_file(root)?;
+    create_private(root)?;
+    if root.join(identity::FILE).exists() || shard_directory::has_been_used(root) {
+        let why = "it already belongs to a node: start that node, or use an empty directory";
+        let source = std::io::Error::new(ErrorKind::AlreadyExists, why);
+        return Err(StorageError::io("initialise", root, source));
+    }
+    let created = WholeFile::create(&root.join(INIT)).and_then(WholeFile::finish);
+    created.map_err(|source| StorageError::io("initialise", root, source))
+}
+
 /// The node that wants to open a directory, according to its options.
 pub struct Owner<'a> {
     /// The node's id. With `None` it keeps its stored id, or gets one when it joins.
@@ -33,6 +51,8 @@ pub struct Owner<'a> {
     /// The address of a node that bootstraps its own cluster if the directory is new. `None` for a
     /// node that joins a cluster.
     pub bootstrap_address: Option<&'a str>,
+    /// Whether it may bootstrap its own cluster only after [`init`].
+    pub needs_init: bool,
     /// The number of shards. With `None` an existing directory keeps its number, a node that
     /// bootstraps has 1, and a node that joins adopts the cluster's.
     pub shards: Option<u32>,
@@ -46,6 +66,10 @@ impl Owner<'_> {
         members
             .map(|at| unformed_member(at.id, &at.address))
             .collect()
+    }
+
+    fn bootstraps_alone(&self) -> bool {
+        self.cluster.is_empty() && self.bootstrap_address.is_some()
     }
 
     fn joins(&self) -> bool {
@@ -103,12 +127,19 @@ impl DataDirectory {
                 }
                 identity
             }
+            None if owner.needs_init && owner.bootstraps_alone() && !root.join(INIT).exists() => {
+                return Err(StorageError::NotInitialised {
+                    path: root.to_owned(),
+                });
+            }
             None => {
                 let identity = new_identity(root, owner)?;
                 identity.save(root)?;
                 identity
             }
         };
+        // The identity is durable, so it does not matter if the file stays.
+        drop(std::fs::remove_file(root.join(INIT)));
         (identity.home, identity.is_managed) = (identity::home(root), owner.is_managed);
         let directory = Self {
             root: root.to_owned(),
@@ -553,6 +584,7 @@ fn set_aside_and_rejoin(
         node: (owner.node).filter(|_| owner.is_managed || claim.reason == ClaimReason::Join),
         cluster: &[],
         bootstrap_address: None,
+        needs_init: false,
         shards: None,
         is_managed: owner.is_managed,
     };
@@ -582,7 +614,7 @@ fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError
     identity.joins = joins;
     identity.created = super::age::wall_clock();
     identity.created_uptime = Some(super::age::Uptime::now());
-    if owner.bootstrap_address.is_some() && owner.cluster.is_empty() {
+    if owner.bootstraps_alone() {
         identity.begun = identity.created;
     }
     identity.shards = owner.shards.unwrap_or(u32::from(!joins));

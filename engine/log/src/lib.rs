@@ -68,7 +68,7 @@ mod writer;
 use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
-pub use directory::{DataDirectory, DiskUse, Owner, disk_use};
+pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init};
 pub use directory_lock::{DirectoryLock, stays_in_use};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
@@ -188,6 +188,16 @@ pub enum StorageError {
         found: u32,
         /// The requested number of shards.
         wanted: u32,
+    },
+    /// The directory is empty, and may only be lost.
+    #[error(
+        "{shown} is empty: if its disk is not mounted, mount it. To join a cluster, set --join \
+         HOST:PORT. To start a new cluster, run this once: ringlite init {shown}",
+        shown = path.display()
+    )]
+    NotInitialised {
+        /// The directory.
+        path: PathBuf,
     },
     /// The node abandoned its own new cluster when a member of another cluster contacted it.
     #[error(

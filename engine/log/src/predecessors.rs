@@ -1,14 +1,15 @@
 //! The clusters from which a data directory descends, by forced recovery or by a restore. Only
-//! their backups may be continued, so that an unrelated cluster never takes over a destination.
+//! such a directory can continue the backup of another cluster, and only if an operator agrees.
 
+use std::fs::File;
 use std::path::Path;
 
-use super::identity::{ClaimReason, Identity};
-use super::{StorageError, set_aside};
+use super::StorageError;
 use ringlite_runtime::whole_file::WholeFile;
 
 /// The name of the file. Each line has the low 64 bits of a cluster id, in hexadecimal.
 pub const FILE: &str = "predecessors";
+const KEEP_BACKUP: &str = "keep-backup";
 
 /// Reads the ids. Without a readable file there are none.
 pub fn load(data: &Path) -> Vec<u64> {
@@ -17,16 +18,20 @@ pub fn load(data: &Path) -> Vec<u64> {
     text.lines().filter_map(id).collect()
 }
 
-/// The clusters that the node has bootstrapped by accident, and whose data it has set aside.
-pub fn set_aside(data: &Path) -> Vec<u64> {
-    let aside = set_aside::starting_with(data, set_aside::BOOTSTRAPPED);
-    let clusters = aside.filter_map(|path| Identity::load(&path).ok()??.cluster);
-    clusters.map(|cluster| cluster as u64).collect()
+/// Whether the operator has chosen to keep the backup's destination at the last recovery.
+pub fn keeps_backup(data: &Path) -> bool {
+    data.join(KEEP_BACKUP).exists()
 }
 
-/// Whether the node has stopped because it should not have bootstrapped its cluster.
-pub fn has_stepped_aside(data: &Path) -> bool {
-    set_aside::pending_reason(data).is_some_and(|reason| reason != ClaimReason::Recovery)
+/// Records that choice durably.
+pub fn set_keeps_backup(data: &Path, keeps: bool) -> Result<(), StorageError> {
+    let path = data.join(KEEP_BACKUP);
+    match keeps {
+        true => WholeFile::create(&path).and_then(WholeFile::finish),
+        false if !path.exists() => Ok(()),
+        false => std::fs::remove_file(&path).and_then(|()| File::open(data)?.sync_all()),
+    }
+    .map_err(|source| StorageError::io("write", &path, source))
 }
 
 /// Adds an id durably.

@@ -10,7 +10,7 @@ use super::shard_directory;
 /// The cluster that the node has left was recovered, or continues with another member's data.
 const REPLACED: &str = "replaced-";
 /// That cluster was one that the node had bootstrapped.
-pub(super) const BOOTSTRAPPED: &str = "set-aside-";
+const BOOTSTRAPPED: &str = "set-aside-";
 
 /// The directory for the data that yields in a comparison of logs.
 pub(super) fn replaced_path(root: &Path, incarnation: u64) -> PathBuf {
@@ -46,7 +46,7 @@ pub(super) fn replaced(root: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-pub(super) fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = PathBuf> {
+fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = PathBuf> {
     let entries = root.read_dir().into_iter().flatten().flatten();
     let all =
         entries.filter(|it| (it.file_name().as_encoded_bytes()).starts_with(prefix.as_bytes()));
@@ -54,7 +54,7 @@ pub(super) fn starting_with(root: &Path, prefix: &str) -> impl Iterator<Item = P
 }
 
 /// Why the stopped node in this directory has left its cluster, until it sets its data aside.
-pub(crate) fn pending_reason(root: &Path) -> Option<ClaimReason> {
+fn pending_reason(root: &Path) -> Option<ClaimReason> {
     let identity = Identity::load(root).ok()??;
     identity.cluster?;
     identity.pending_claim().map(|claim| claim.reason)

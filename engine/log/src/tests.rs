@@ -44,6 +44,7 @@ const ALONE: Owner<'static> = Owner {
     node: Some(NodeId(1)),
     cluster: &[],
     bootstrap_address: Some(""),
+    needs_init: false,
     shards: None,
     is_managed: false,
 };

@@ -1,6 +1,6 @@
 //! Performs the DNS lookups and requests of cluster discovery. [`Seeker`] makes the decisions.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use ringlite_formation::discovery::{
 use ringlite_raft::NodeId;
 use ringlite_replica::member::check_address;
 
-use super::handshake::{Hello, Purpose};
+use super::handshake::{Hello, Purpose, Verdict};
 use super::joining::{self, Introduction};
 use super::seeds::{Seed, Source};
 use super::{hello, link};
@@ -28,18 +28,26 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// The address and the proposal that a node reports to others during discovery.
 #[derive(Default)]
-pub struct Seeking(RefCell<Option<(String, Option<Proposal>)>>);
+pub struct Seeking {
+    report: RefCell<Option<(String, Option<Proposal>)>>,
+    /// Whether it takes no part in a bootstrap.
+    only_joins: Cell<bool>,
+}
 
 impl Seeking {
     /// Whether the node is discovering its cluster.
     pub fn is_active(&self) -> bool {
-        self.0.borrow().is_some()
+        self.report.borrow().is_some()
     }
 
     /// Adds them to the response of a node that has no cluster. Such a node has no members to name
     /// as a target, so the target fields carry the proposal.
     pub fn complete(&self, response: Hello) -> Hello {
-        match &*self.0.borrow() {
+        match &*self.report.borrow() {
+            Some(_) if response.cluster == 0 && self.only_joins.get() => Hello {
+                verdict: Verdict::NotMember,
+                ..response
+            },
             Some((address, proposal)) if response.cluster == 0 => Hello {
                 address: address.clone(),
                 target: NodeId(proposal.map_or(0, |proposal| proposal.view)),
@@ -78,8 +86,8 @@ fn interpret(hello: &Hello) -> Answer {
 pub struct Discovery<'a> {
     /// The name that lists all nodes.
     pub source: &'a Source,
-    /// How many nodes bootstrap the cluster.
-    pub expected: usize,
+    /// How many nodes bootstrap the cluster. `None` if this one only joins it.
+    pub expected: Option<usize>,
     /// This node's details.
     pub introduction: &'a Introduction,
     /// How to connect to other nodes.
@@ -162,10 +170,12 @@ impl Discovery<'_> {
         };
         let (shards, random) = (identity.shards.max(1), directory.random()?);
         let pledge = identity.pledge.as_ref().map(Pledge::from);
-        let mut seeker = Seeker::new(own.clone(), self.expected, shards, pledge, random);
+        seeking.only_joins.set(self.expected.is_none());
+        let expected = self.expected.unwrap_or(usize::MAX);
+        let mut seeker = Seeker::new(own.clone(), expected, shards, pledge, random);
         let publish = |seeker: &Seeker| {
             seeking
-                .0
+                .report
                 .replace(Some((own.address.clone(), seeker.proposal())));
         };
         publish(&seeker);
@@ -238,18 +248,20 @@ impl Discovery<'_> {
             responses,
         };
         round.drop_unused_ip_version();
+        let only_joins = |it: &Hello| it.cluster == 0 && it.verdict == Verdict::NotMember;
+        (round.responses).retain(|(_, hello)| !hello.as_ref().is_ok_and(only_joins));
         round
     }
 
     /// Completes "waiting for ...".
     fn explain(&self, obstacle: &Obstacle) -> String {
+        let Some(expected) = self.expected else {
+            return "one cluster, which only nodes with --expect bootstrap".into();
+        };
         match obstacle {
             Obstacle::Silence => "all of these to respond, or to be removed from the name".into(),
             Obstacle::TooFew { found } => {
-                format!(
-                    "{} nodes (--expect), of which {found} were found",
-                    self.expected
-                )
+                format!("{expected} nodes (--expect), of which {found} were found")
             }
             Obstacle::Unlisted => "the name to resolve to this node too".into(),
             Obstacle::Twins(one, other) if one.address == other.address => format!(

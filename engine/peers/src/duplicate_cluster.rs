@@ -1,29 +1,10 @@
 //! Collects evidence that this node's cluster [duplicates](is_duplicate) an older one.
-//!
-//! A node is *recognised* if its data directory is young, and a member of another cluster connects
-//! to it as one of that cluster's members, having known a node in the same directory of the same
-//! machine. One such node proves little, since its machine may have been reused. A cluster of
-//! several nodes stops only if all of its members are recognised. Each recognised member notifies
-//! the others, and each response reports whether its sender is recognised too. So no member stops
-//! before all others have been informed.
 
-use std::collections::BTreeSet;
-
-use ringlite_raft::NodeId;
-use ringlite_replica::{Caller, OwnCluster, is_duplicate, is_young};
+use ringlite_replica::{Caller, OwnCluster, is_duplicate};
 
 use super::handshake::{Hello, Purpose};
 use ringlite_log::cluster_id::have_common_origin;
 use ringlite_log::{Claim, ClaimReason, Identity};
-
-/// Which members of this node's cluster are recognised by another cluster.
-#[derive(Default)]
-pub struct Recognition {
-    /// The other cluster's claim to this node, if this node is recognised.
-    pub own: Option<Claim>,
-    /// The other members that are recognised.
-    pub others: BTreeSet<NodeId>,
-}
 
 /// The claim of the cluster that sent `request`, if this node, whose own cluster has `members`
 /// members, must yield to it. The node rejoins as its former self automatically only if that
@@ -35,14 +16,6 @@ pub fn claim(identity: &Identity, members: usize, request: &Hello, now: u64) -> 
         members,
     };
     is_duplicate(&own, &caller(identity, request), now).then(|| claim_in(request, identity))
-}
-
-/// The caller's claim, if it recognises this node.
-pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Claim> {
-    let is_recognised = is_young(identity.created, now)
-        && caller(identity, request).claims_from(identity.cluster.unwrap_or(0))
-        && request.home == identity.home;
-    is_recognised.then(|| claim_in(request, identity))
 }
 
 /// Whether another cluster takes this node for its member, although it has bootstrapped its own.
@@ -77,6 +50,8 @@ pub fn claim_in(request: &Hello, identity: &Identity) -> Claim {
 
 #[cfg(test)]
 mod tests {
+    use ringlite_raft::NodeId;
+
     use super::*;
     use crate::hello;
 
@@ -105,12 +80,6 @@ mod tests {
             ..call.clone()
         };
         assert!(!claimed(&from_elsewhere).unwrap().is_of_this_directory);
-        let mut young = stranger.clone();
-        young.created = BEGUN;
-        assert!(recognition(&young, &call, BEGUN).is_some());
-        assert!(recognition(&young, &from_elsewhere, BEGUN).is_none());
-        assert!(recognition(&young, &call, BEGUN + 3_600).is_none());
-        assert!(recognition(&stranger, &call, BEGUN).is_none());
         let probe = Hello {
             target_incarnation: 0,
             ..call.clone()

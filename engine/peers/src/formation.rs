@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ringlite_raft::NodeId;
 use ringlite_replica::NodeAddress;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::handshake::{Hello, Purpose, Verdict};
 use super::hello;
@@ -70,6 +70,7 @@ pub async fn form(
             }
             let request = Hello {
                 address: own_address.clone(),
+                home: list_digest(&own),
                 ..hello(&own, member.id, Purpose::Formation)
             };
             let Ok((_, response)) = dial(member, &request, transport).await else {
@@ -133,7 +134,7 @@ pub fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
         Verdict::NotFormed
     } else if request.target.0 != identity.node {
         Verdict::NotMe
-    } else if !identity.members.iter().any(is_member) {
+    } else if !identity.members.iter().any(is_member) || has_other_list(identity, request) {
         Verdict::NotMember
     } else if u32::from(request.shards) != identity.shards {
         Verdict::OtherShards
@@ -151,6 +152,22 @@ pub fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
         verdict,
         ..response
     }
+}
+
+/// A digest of a node's initial members, in any order. It is never 0.
+fn list_digest(identity: &Identity) -> u32 {
+    let digest = |it: &KnownMember| xxh3_64_with_seed(it.address.as_bytes(), it.id);
+    let sum = identity
+        .members
+        .iter()
+        .map(digest)
+        .fold(0, u64::wrapping_add);
+    (sum as u32).max(1)
+}
+
+/// Whether the sender would bootstrap a cluster with other members than this node.
+pub(crate) fn has_other_list(identity: &Identity, request: &Hello) -> bool {
+    request.purpose == Purpose::Formation && ![0, list_digest(identity)].contains(&request.home)
 }
 
 /// Derives the cluster's id from its members' incarnations. Every node computes the same id.

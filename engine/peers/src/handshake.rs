@@ -54,9 +54,6 @@ pub enum Purpose {
     Snapshot = 3,
     /// To request pages of a database.
     Pages = 4,
-    /// To report that another cluster has recognised the sender. The report is accepted if the
-    /// receiver is recognised too.
-    Recognised = 5,
     /// To compare logs after a recovery to a list of members, or an import.
     Comparison = 6,
 }
@@ -75,7 +72,7 @@ pub enum Verdict {
     OtherCluster = 3,
     /// The responding node is not the intended target.
     NotMe = 4,
-    /// The connecting node is not a member.
+    /// The connecting node is not a member, or has another list of initial members.
     NotMember = 5,
     /// The connecting node's directory is not the one that belongs to its id.
     OtherIncarnation = 6,
@@ -104,7 +101,7 @@ impl std::fmt::Display for Verdict {
             Self::NotMe => {
                 "a different node, or one with a different data directory, listens at this address"
             }
-            Self::NotMember => "this node is not in its list of members (--cluster)",
+            Self::NotMember => "it has another list of members (--cluster)",
             Self::OtherIncarnation => {
                 "it knows this node with a different data directory (start a new node with an \
                  empty directory and --join)"
@@ -151,7 +148,7 @@ pub struct Hello {
     pub target_incarnation: u64,
     /// Identifies a node's machine and directory: the sender's in a response, and otherwise the
     /// receiver's as the sender knows them; 0 if unknown. A request in a managed cluster has the
-    /// term of the sender's last entry instead.
+    /// term of the sender's last entry instead, and a bootstrap query a digest of its list.
     pub home: u32,
     /// The number of the shard that the connection is for, on both nodes.
     pub shard: u16,
@@ -233,7 +230,6 @@ impl Hello {
             2 => Purpose::Formation,
             3 => Purpose::Snapshot,
             4 => Purpose::Pages,
-            5 => Purpose::Recognised,
             6 => Purpose::Comparison,
             _ => return Err(HelloError::Unknown("purpose")),
         };

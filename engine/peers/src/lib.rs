@@ -41,14 +41,13 @@ pub mod seeds;
 mod speed;
 mod srv;
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use duplicate_cluster::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
 use inbox::Measurements;
 use link::PeerLink;
@@ -59,7 +58,7 @@ use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::AddressSyntax};
 use seeds::Seed;
 
 use ringlite_log::branch::Branch;
-use ringlite_log::{Claim, DataDirectory, Hint, Identity, KnownMember};
+use ringlite_log::{DataDirectory, Hint, Identity, KnownMember};
 use ringlite_runtime::executor::{self, Signal};
 use ringlite_runtime::tls::Stream;
 use ringlite_runtime::transport::Transport;
@@ -124,7 +123,6 @@ pub struct Peers {
     /// The peers' machines and directories, by incarnation; see [`Hello::home`].
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
-    recognition: RefCell<Recognition>,
     recovered: RecoveredMembers,
     /// Whether each peer was built with change capture: the reports that have not been taken yet.
     capture_reports: RefCell<Vec<(NodeId, bool)>>,
@@ -143,7 +141,6 @@ impl Peers {
             incoming: RefCell::default(),
             homes: RefCell::default(),
             homes_changed: Signal::default(),
-            recognition: RefCell::default(),
             recovered: RecoveredMembers::default(),
             capture_reports: RefCell::default(),
             ranking: RefCell::default(),
@@ -257,35 +254,6 @@ impl Peers {
     pub async fn changed_homes(&self) -> BTreeMap<u64, u32> {
         self.homes_changed.wait().await;
         self.homes.borrow().clone()
-    }
-
-    /// Which members another cluster has recognised.
-    pub fn recognition(&self) -> RefMut<'_, Recognition> {
-        self.recognition.borrow_mut()
-    }
-
-    /// The claim to this node, while it counts as recognised. It no longer does once one of the
-    /// members from this node's first start has left, since the cluster may then be older than its
-    /// directories.
-    pub fn recognised_by(&self) -> Option<Claim> {
-        let peers = self.peers.borrow();
-        let stays = |first: &KnownMember| {
-            let peer = peers.get(&NodeId(first.id));
-            first.id == self.identity.node || peer.is_some_and(|peer| peer.is_member)
-        };
-        let own = self.recognition.borrow().own.clone();
-        own.filter(|_| self.identity.members.iter().all(stays))
-    }
-
-    /// The other members that are not known to be recognised.
-    pub fn unrecognised(&self) -> Vec<NodeAddress> {
-        let (peers, recognition) = (self.peers.borrow(), self.recognition.borrow());
-        let members = peers
-            .values()
-            .filter(|peer| peer.is_member && peer.incarnation != 0);
-        let members = members.map(|peer| peer.link.peer());
-        let unrecognised = members.filter(|member| !recognition.others.contains(&member.id));
-        unrecognised.cloned().collect()
     }
 
     /// From now on, rejects nodes that do not understand `level`. Such a node stays connected if it
@@ -546,6 +514,8 @@ impl Peers {
             Verdict::OtherExtensions
         } else if request.cluster != 0 && request.lease_promise_ms != identity.lease_promise_ms {
             Verdict::OtherLeases
+        } else if formation::has_other_list(identity, request) {
+            Verdict::NotMember
         } else if request.cluster != 0 || (request.purpose == Purpose::Formation && known != 0) {
             Verdict::Accepted
         } else if known == 0 {

@@ -125,7 +125,11 @@ pub enum Seeds {
     /// The addresses of some members of a running cluster; may be empty.
     Named(Vec<String>),
     /// A name that lists all nodes. If there is no cluster yet, `expected` nodes bootstrap it.
-    Discovered { source: Source, expected: usize },
+    /// With `None`, this node is not one of them.
+    Discovered {
+        source: Source,
+        expected: Option<usize>,
+    },
 }
 
 impl Seeds {

@@ -42,7 +42,7 @@ from ._errors import (
 )
 from ._functions import Aggregate, Collation, Function
 from ._native import complete_statement
-from ._node import Node
+from ._node import Node, init
 from ._row import Row
 from ._types import (
     BINARY,
@@ -108,6 +108,7 @@ __all__ = [
     "apilevel",
     "complete_statement",
     "connect",
+    "init",
     "converters",
     "paramstyle",
     "register_adapter",

@@ -44,8 +44,8 @@ def connect(
     node stops when the last of these connections is closed.
 
     With a URL, ringlite://[user:password@]host[:port][,host...]/database, it connects to a running
-    cluster, where the default database is main.db. user, password, tls_ca, tls_cert and tls_key are
-    options or query parameters.
+    cluster, where the default database is main.db. user, password, credentials, tls_ca, tls_cert
+    and tls_key are options or query parameters.
     """
     warn_if_address(directory, options)
     return create(factory, directory, database, autocommit, read_level, options)

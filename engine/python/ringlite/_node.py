@@ -16,6 +16,14 @@ from ._settings import Path, path_of, texts_of
 Role = Literal["voter", "standby", "spare"]
 
 
+def init(directory: Path) -> None:
+    """Allows the next node in an empty directory to start a new cluster, like `ringlite init`.
+
+    A node that other machines can reach needs that. Call it once, on an operator's command.
+    """
+    _native.init(path_of(directory))
+
+
 class Node(_process.NodeOwner):
     """Starts a node with a data directory, which is created if missing.
 

@@ -16,7 +16,7 @@ DEFAULT_DATABASE = "main.db"
 
 _SCHEME = "ringlite://"
 _DEFAULT_PORT = 9001
-_OPTIONS = ("user", "password", "tls_ca", "tls_cert", "tls_key")
+_OPTIONS = ("user", "password", "credentials", "tls_ca", "tls_cert", "tls_key")
 _HOST = re.compile(r"(\[[0-9A-Fa-f:.]+(%25\w+)?\]|[\w.-]+)(:[0-9]+)?", re.ASCII)
 
 

@@ -29,7 +29,7 @@ mod _native {
     #[pymodule_export]
     use crate::log::{end_log, next_log_line, start_log};
     #[pymodule_export]
-    use crate::node::{Node, free_addresses};
+    use crate::node::{Node, free_addresses, init};
     #[pymodule_export]
     use crate::session::{Session, Statement};
     #[pymodule_export]

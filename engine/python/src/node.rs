@@ -106,3 +106,13 @@ impl Node {
 pub(crate) fn free_addresses(count: usize) -> PyResult<Vec<String>> {
     Ok(ringlite_node::local_cluster::free_addresses(count)?)
 }
+
+/// Allows the next node in an empty directory to start a new cluster.
+#[pyfunction]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "PyO3 converts to owned values"
+)]
+pub(crate) fn init(py: Python<'_>, directory: PathBuf) -> PyResult<()> {
+    detached(py, || ringlite_bindings::Node::init(&directory))
+}

@@ -75,7 +75,7 @@ pub use interface::{
 pub use member::NodeAddress;
 pub use members::{
     Caller, FormatLevels, GuidanceStamp, Hold, Impairment, MemberReport, OwnCluster, follows,
-    is_duplicate, is_young, succession,
+    is_duplicate, succession,
 };
 pub use positions::Positions;
 pub use replica::{RepairSource, Replica};

@@ -18,7 +18,6 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::pragmas;
 use super::schemas::{SessionDatabase, schemas};
-use ringlite_replica::request::Principal;
 pub(super) use ringlite_users::not_authorized;
 use ringlite_users::{Permissions, Users};
 
@@ -59,17 +58,9 @@ impl Access {
         });
         Allowed {
             databases: permissions.collect(),
-            is_open: self.users.is_open(),
+            is_open: self.users.is_open() && self.users.check_known(self.account).is_ok(),
             access: self.clone(),
             version,
-        }
-    }
-
-    /// The name of the user, which is the same on all nodes. Empty for an anonymous client.
-    pub(super) fn user_name(&self) -> String {
-        match self.users.principal(self.account) {
-            Principal::Certificate { name } | Principal::User { name, .. } => name,
-            _ => String::new(),
         }
     }
 

@@ -22,6 +22,7 @@ fn open(root: &Path) -> Result<DataDirectory, StorageError> {
         node: None,
         cluster: &[],
         bootstrap_address: Some(""),
+        needs_init: false,
         shards: None,
         is_managed: false,
     };

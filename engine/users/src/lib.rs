@@ -85,6 +85,8 @@ pub struct Users {
     /// Whether all connections to the node require TLS. Otherwise there can be no users, because
     /// any client could claim to be a node of the cluster.
     is_protected: AtomicBool,
+    /// Whether a client needs a certificate while there are no users.
+    rejects_strangers: AtomicBool,
     /// The number of denied requests.
     refusals: AtomicU64,
 }
@@ -124,6 +126,16 @@ impl Users {
     /// Whether all connections require TLS.
     pub fn is_protected(&self) -> bool {
         self.is_protected.load(Ordering::Relaxed)
+    }
+
+    /// Requires a certificate of each client while there are no users.
+    pub fn reject_strangers(&self) {
+        self.rejects_strangers.store(true, Ordering::Relaxed);
+    }
+
+    fn lacks_certificate(&self, holder: Option<&Holder>) -> bool {
+        self.rejects_strangers.load(Ordering::Relaxed)
+            && !holder.is_some_and(|it| matches!(it.principal, Principal::Certificate { .. }))
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
@@ -265,6 +277,7 @@ impl Users {
         let holder = state.holder(account);
         let permissions = match &state.known {
             Known::Starting => Permissions::NONE,
+            Known::NoUsers if self.lacks_certificate(holder) => Permissions::NONE,
             Known::NoUsers if database == Some(USERS_DATABASE) => match self.is_protected() {
                 true => Permissions::ALL.without(Permissions::OPERATE),
                 false => Permissions::NONE,
@@ -307,6 +320,11 @@ impl Users {
         let table = match &state.known {
             _ if account == Account::NODE => return Ok(()),
             Known::Starting => return Err(Refused::Starting),
+            Known::NoUsers if self.lacks_certificate(state.holder(account)) => {
+                let reason = "this cluster has no users, so it requires a client certificate \
+                              (--credentials)";
+                return Err(Refused::Because(reason.into()));
+            }
             Known::NoUsers => return Ok(()),
             Known::Users(table) => table,
         };

@@ -67,6 +67,15 @@ impl Site {
         nodes
     }
 
+    /// Starts a node that restores the backup and continues it.
+    fn succeed(&self, name: &str, more: &[&str]) -> Nodes {
+        let key = more.iter().skip_while(|it| **it != "--backup-key").nth(1);
+        let key = key.map(|file| ["--key", file]);
+        self.archive("release", key.as_ref().map_or(&[], |it| it))
+            .succeeded();
+        self.start(name, 1, &[more, &["--restore-from", &self.url]].concat())
+    }
+
     fn archive(&self, command: &str, more: &[&str]) -> Finished {
         ringlite(&[&["archive", command, &self.url], more].concat())
     }

@@ -69,7 +69,7 @@ fn an_invalid_file_or_variable_is_named_and_nothing_starts() {
         ("RINGLITE_CONFIG", "a.toml", "a.toml, line 2: "),
         ("RINGLITE_CONFIG", "b.toml", "b.toml: No such file"),
         ("RINGLITE_HEARTBEAT", "50", "RINGLITE_HEARTBEAT cannot be"),
-        ("RINGLITE_EXPECT", "3", "set both"),
+        ("RINGLITE_EXPECT", "3", "needs --discover"),
         ("RINGLITE_TLS_ASK_CLIENTS", "true", "is unknown"),
         ("RINGLITE_TLS_CA", "ca.pem", "--tls-cert"),
     ] {

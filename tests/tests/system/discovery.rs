@@ -176,7 +176,7 @@ fn an_unused_node_that_has_run_alone_joins_the_cluster_under_the_name() {
 /// With the names that Kubernetes gives, and with TLS.
 #[test]
 fn the_pods_of_the_manifest_become_a_cluster() {
-    let mut scene = Scene::new(3, BY_ADDRESSES);
+    let mut scene = Scene::new(4, BY_ADDRESSES);
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/packages/kubernetes.yaml");
     let manifest = std::fs::read_to_string(manifest).unwrap();
     let lines = manifest
@@ -185,8 +185,13 @@ fn the_pods_of_the_manifest_become_a_cluster() {
     let options: Vec<_> = lines.filter(|line| line.starts_with("--")).collect();
     let address = options[0].strip_prefix("--advertise-address=").unwrap();
     let keys = scene.directory.path().join("keys");
+    let script = manifest
+        .lines()
+        .find(|line| line.contains("exec ringlite serve"))
+        .unwrap();
+    let founders = &script.replace("exec ringlite serve", "echo");
     let mut records = Vec::new();
-    for number in 0..3 {
+    for number in 0..4 {
         let address = address.replace("$(NAME)", &format!("ringlite-{number}"));
         let (pod, host) = (address.split(':').next().unwrap(), scene.names.host(number));
         records.push(format!(
@@ -195,7 +200,14 @@ fn the_pods_of_the_manifest_become_a_cluster() {
         certificates::make(PROGRAM, &keys, &["--host", &format!("{pod},ringlite")]);
         let tls = certificates::options(&keys, pod);
         let tls = tls.iter().map(String::as_str);
-        let arguments: Vec<_> = tls.chain(options[1..].iter().copied()).collect();
+        let mut arguments: Vec<_> = tls.chain(options[1..].iter().copied()).collect();
+        let mut expect = Command::new("sh");
+        expect
+            .args(["-c", founders])
+            .env("NAME", format!("ringlite-{number}"));
+        let expect = String::from_utf8(expect.output().unwrap().stdout).unwrap();
+        assert_eq!(expect.is_empty(), number >= 3);
+        arguments.extend(expect.split_whitespace());
         scene.nodes.set_arguments(&arguments);
         scene.nodes.nodes[number].address = address;
         scene.nodes.restart(number);
@@ -203,7 +215,7 @@ fn the_pods_of_the_manifest_become_a_cluster() {
     scene.wait_for_words(0, "dns:ringlite:9001 resolves to nothing");
     scene.names.serve(&records);
     scene.assert_one_cluster();
-    let trusting = &certificates::options(&keys, "")[..2];
+    let trusting = &certificates::options(&keys, "ringlite-0.ringlite");
     let sql = "CREATE TABLE t AS SELECT 6 * 7; SELECT * FROM t";
     assert!(scene.shell("ringlite:9001", trusting, sql).contains("42"));
 }

@@ -91,6 +91,7 @@ fn part() {
         .listen(&members[id as usize - 1].1)
         .cluster(members)
         .lease(true)
+        .insecure(true)
         .start()
         .unwrap();
     let database = node.database("app").unwrap();

@@ -23,6 +23,7 @@ mod discovery;
 mod embedded_callers;
 mod endless;
 mod exactly_once;
+mod exposure;
 mod extension_threads;
 mod extensions;
 mod faults;

@@ -160,7 +160,8 @@ const CONTAINER: &str = r#"
     mount -o remount,ro .
     inside="$CONFINED $PROFILE chroot --userspec=$USER . env -i PATH=/usr/local/bin:/usr/bin $ENV
       taskset 1 prlimit --memlock=65536 setpriv --bounding-set=-all"
-    eval $inside $ENTRYPOINT $CMD '&'
+    $inside ringlite init /data
+    eval $inside $ENTRYPOINT $CMD --insecure '&'
     node=$!
     until eval $inside $HEALTHCHECK >/dev/null; do
       kill -0 $node

@@ -27,6 +27,7 @@ use super::Node;
 ///     .listen("0.0.0.0:9001")
 ///     .advertise_address("10.0.0.2:9001")
 ///     .join(["10.0.0.1:9001".to_owned()])
+///     .tls(ringlite::TlsFiles::from_credentials("certificates/10.0.0.2.pem"))
 ///     .statement_timeout(Duration::from_secs(5))
 ///     .start()?;
 /// # Ok::<(), ringlite::NodeError>(())
@@ -518,6 +519,15 @@ impl NodeBuilder {
     #[must_use]
     pub fn tls(mut self, files: TlsFiles) -> Self {
         self.0.set_tls(files);
+        self
+    }
+
+    /// Gives anonymous clients full access while there are no users, even on other machines.
+    /// Without it, a node that they can reach needs [`NodeBuilder::tls`], and requires a client
+    /// certificate until the cluster has users.
+    #[must_use]
+    pub fn insecure(mut self, allow: bool) -> Self {
+        self.0.insecure = allow;
         self
     }
 

@@ -26,7 +26,8 @@ use super::stopwatch::{Stopwatch, Witness};
 use crate::error::{Error, Result};
 use crate::manifest::{CORRUPT, Manifest};
 use crate::moment::Moment;
-use crate::{bootstrap, layout, ownership};
+use crate::ownership::RELEASED;
+use crate::{bootstrap, layout};
 
 /// How long followers leave the manifest to a new leader.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -46,9 +47,6 @@ pub(super) struct Claimant<'a> {
     data: &'a Path,
     destination: Destination<'a>,
     predecessors: Vec<u64>,
-    /// The clusters that this node has bootstrapped by accident, until it is known that none of
-    /// them owns the manifest.
-    set_aside: Vec<u64>,
     /// The databases that `--restore-from` could not restore on this node.
     omitted: BTreeSet<String>,
     witness: Witness,
@@ -73,7 +71,6 @@ impl<'a> Claimant<'a> {
             data,
             destination: Destination::new(&shard.context.store, data),
             predecessors: predecessors::load(data),
-            set_aside: predecessors::set_aside(data),
             omitted: bootstrap::omitted_databases(data),
             witness: Witness::default(),
             freed_at: None,
@@ -114,7 +111,6 @@ impl<'a> Claimant<'a> {
             None => return Err(Error::Unavailable),
         };
         self.witness.observe(status.commit.0);
-        self.take_back()?;
         if self.term.0 != status.term {
             (self.term, self.stands_by) = ((status.term, Instant::now()), false);
             (self.observed, self.patience) = (None, 2 * self.shard.context.settings.interval);
@@ -135,22 +131,6 @@ impl<'a> Claimant<'a> {
             self.stands_by = !self.claim_stored(&status, leads, attempted)?;
         }
         Ok(!self.stands_by)
-    }
-
-    /// Any member does this, since the one that has stepped aside may never be the writer.
-    fn take_back(&mut self) -> Result<()> {
-        let choose = |it: &Manifest| {
-            // A copy of this cluster's image never owned a backup that has a branch.
-            let is_own_branch = it.cluster == self.cluster() && it.branch.is_some();
-            (self.set_aside.contains(&it.cluster) && !is_own_branch).then(|| self.cluster())
-        };
-        if !self.set_aside.is_empty()
-            && ownership::hand_over(&self.shard.context.store, self.shard.number, choose)?
-        {
-            info!("took the backup back from the cluster that this node had bootstrapped");
-        }
-        self.set_aside.clear();
-        Ok(())
     }
 
     /// Whether it is time to check the follower that writes. An idle shard needs no request.
@@ -362,12 +342,24 @@ impl<'a> Claimant<'a> {
         }
     }
 
-    /// Takes over the backup of a cluster from which this one was restored or recovered.
+    /// Takes over a released backup after a restore or a recovery, or the one that `ringlite
+    /// recover` was told to keep.
     fn succeed(&self, manifest: &mut Manifest) -> Result<()> {
+        let is_released = manifest.cluster == RELEASED;
         if manifest.former_clusters.contains(&self.cluster()) {
-            return Err(self.foreign("another cluster has taken it over"));
+            return Err(self.foreign(match is_released {
+                true => "`ringlite archive release` has taken it from this cluster",
+                false => "another cluster has taken it over",
+            }));
         }
-        if !self.predecessors.contains(&manifest.cluster) {
+        let may_succeed = match is_released {
+            true => !self.predecessors.is_empty(),
+            false => {
+                self.predecessors.contains(&manifest.cluster)
+                    && predecessors::keeps_backup(self.data)
+            }
+        };
+        if !may_succeed {
             return Err(self.foreign("it belongs to another cluster"));
         }
         info!("taking over the backup of the previous cluster, with new timelines");

@@ -13,6 +13,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::manifest::Manifest;
 use crate::moment::Moment;
 
+const FILE_PREFIX: &str = "backup-destination-";
+
+/// Whether the node of a data directory has ever found its cluster's backup at a destination.
+pub fn has_had_destination(data: &Path) -> bool {
+    let mut files = data.read_dir().into_iter().flatten().flatten();
+    files.any(|file| file.file_name().to_string_lossy().starts_with(FILE_PREFIX))
+}
+
 /// The backup that the node has last found at a destination.
 #[derive(Serialize, Deserialize)]
 struct Seen {
@@ -33,7 +41,7 @@ pub(super) struct Destination<'a> {
 impl<'a> Destination<'a> {
     pub(super) fn new(store: &'a Store, data: &'a Path) -> Self {
         let hash = xxh3_64(store.location().to_string().as_bytes());
-        let file = data.join(format!("backup-destination-{hash:016x}"));
+        let file = data.join(format!("{FILE_PREFIX}{hash:016x}"));
         Self { store, data, file }
     }
 

@@ -4,7 +4,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
@@ -12,7 +11,6 @@ use ringlite_raft::MemberRole;
 use ringlite_replica::MemberStatus;
 
 use super::context::Context;
-use crate::ownership;
 
 /// How long a stopping node waits for the store.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
@@ -25,11 +23,7 @@ pub(super) fn register(
     stopped: flume::Receiver<()>,
 ) {
     let failure = Arc::new(OnceLock::new());
-    let shared = (
-        node.handle().clone(),
-        Arc::clone(&context),
-        Arc::clone(&failure),
-    );
+    let shared = (node.handle().clone(), context, Arc::clone(&failure));
     node.before_stop(move |stop_shards| {
         drop(stop);
         // Without a thread the shards stop immediately.
@@ -43,11 +37,7 @@ pub(super) fn register(
             drop(stop_shards);
         }));
     });
-    let handle = node.handle().clone();
     node.after_stop(move || {
-        if predecessors::has_stepped_aside(&handle.data) {
-            give_back(&handle, context);
-        }
         let reason = failure.get().cloned();
         reason.map_or(Ok(()), |reason| Err(NodeError::Backup { reason }))
     });
@@ -77,27 +67,4 @@ fn can_continue(shard: &ShardHandle) -> bool {
         it.member.id != status.id && levels.understood.contains_key(&it.member.id)
     };
     status.leader.is_some() && 2 * voters.clone().filter(remains).count() > voters.count()
-}
-
-/// A restored node that has stepped aside returns the destination to the cluster that had it. If
-/// this fails, the node does so when it has rejoined.
-fn give_back(node: &NodeHandle, context: Arc<Context>) {
-    let (node, (running, ended)) = (node.clone(), flume::bounded::<()>(0));
-    drop(ringlite_vfs::spawn_aside("ringlite-backup", move || {
-        let _logs = node.cores.logs();
-        let branch = stored_branch::load(&node.data);
-        for (number, shard) in (0..).zip(node.shards.all().unwrap_or_default()) {
-            let given = ownership::hand_over(&context.store, number, |manifest| {
-                let previous = manifest.former_clusters.last().copied();
-                previous.filter(|_| manifest.belongs_to(shard.positions.cluster(), branch))
-            });
-            match given {
-                Ok(true) => info!("gave the backup back to the previous cluster"),
-                Ok(false) => {}
-                Err(error) => warn!("cannot give the backup back to the previous cluster: {error}"),
-            }
-        }
-        drop(running);
-    }));
-    let _ = ended.recv_timeout(STOP_TIME_MAX);
 }

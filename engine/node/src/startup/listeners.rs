@@ -90,18 +90,6 @@ fn take_over(socket: &OwnedFd) -> Result<TcpListener> {
     }
 }
 
-/// Without TLS, anyone who can reach the node has full access.
-pub(super) fn warn_if_unprotected(listeners: &Listeners) {
-    let all = listeners.all.iter().chain(&listeners.http);
-    let addresses = all.filter_map(|at| at.local_addr().ok());
-    for address in addresses.filter(|at| !at.ip().is_loopback()) {
-        warn!(
-            "anyone who can reach {address} can read and change all databases: protect it with a \
-             firewall or TLS (--tls-cert, --tls-key, --tls-ca, --tls-require-client-cert)"
-        );
-    }
-}
-
 /// Listens on each of the addresses that this machine has.
 fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
     let mut listeners: Vec<TcpListener> = Vec::new();

@@ -2,6 +2,7 @@
 
 mod certificate_checks;
 mod error;
+mod exposure;
 mod extensions;
 mod forming;
 mod function_checks;
@@ -28,10 +29,11 @@ use rustix::thread::CpuSet;
 
 pub use self::error::NodeError;
 use self::error::settings;
+use self::exposure::Exposure;
 use self::extensions::Extensions;
 pub use self::handle::NodeHandle;
 use self::lifecycle::{OtherShards, ShardSetup};
-use self::listeners::{listen_at_any_port, warn_if_unprotected};
+use self::listeners::listen_at_any_port;
 pub use self::monitoring::Measurements;
 use self::readiness::Readiness;
 pub use self::running::RunningNode;
@@ -56,6 +58,11 @@ use ringlite_sql::functions::Functions;
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
 /// How long a shard's thread polls before it sleeps, if waking a core takes about as long.
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
+
+/// Allows the next node in an empty directory to bootstrap a cluster.
+pub fn init(data: &Path) -> std::result::Result<(), NodeError> {
+    Ok(ringlite_log::init(data)?)
+}
 
 impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
@@ -88,11 +95,13 @@ impl NodeSettings {
         if let Some(tls) = &tls {
             certificate_checks::check_at_start(tls, &own_address, &self.data)?;
         }
+        let is_own_socket = self.listener.is_none();
         let listeners = self.listeners(at_any_port)?;
-        if tls.is_none() {
-            warn_if_unprotected(&listeners);
+        let exposure = self.exposure(&listeners, is_own_socket, &own_address);
+        if self.rejects_strangers(exposure)? {
+            shards_of_node.users().reject_strangers();
         }
-        let directory = self.open_directory(&own_address, extensions.digest)?;
+        let directory = self.open_directory(&own_address, extensions.digest, exposure)?;
         let identity = directory.identity();
         let _logs = lifecycle::span_of(identity, &self.data).entered();
         let seeds = discovered.unwrap_or_else(|| self.named_seeds(identity));
@@ -159,10 +168,10 @@ impl NodeSettings {
 
     /// The discovery source, if any. The expected nodes all become voters.
     fn discovered(&mut self) -> std::result::Result<Option<Seeds>, NodeError> {
-        let (expected, source) = match (&self.expect, &self.discover) {
+        let (expected, source) = match (self.expect, &self.discover) {
             (None, None) => return Ok(None),
-            (Some(expected), Some(source)) => (expected, source),
-            _ => return Err(settings("--expect and --discover go together: set both")),
+            (expected, Some(source)) => (expected, source),
+            (Some(_), None) => return Err(settings("--expect needs --discover")),
         };
         if !self.seeds.is_empty() || !self.members.is_empty() || self.id.is_some() {
             return Err(settings(
@@ -170,21 +179,18 @@ impl NodeSettings {
                  --join, --cluster or --id",
             ));
         }
-        if !(1..=MEMBERS_MAX).contains(expected) {
+        if expected.is_some_and(|count| !(1..=MEMBERS_MAX).contains(&count)) {
             return Err(settings(format!(
                 "--expect must be from 1 to {MEMBERS_MAX}"
             )));
         }
-        if *expected > RoleTargets::default().voters {
-            self.shard.cluster.voters.get_or_insert(*expected);
+        if let Some(count) = expected.filter(|count| *count > RoleTargets::default().voters) {
+            self.shard.cluster.voters.get_or_insert(count);
         }
         let source = source.parse().map_err(|reason: String| settings(reason))?;
         let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
         self.http_access.hosts.push(name.clone());
-        Ok(Some(Seeds::Discovered {
-            source,
-            expected: *expected,
-        }))
+        Ok(Some(Seeds::Discovered { source, expected }))
     }
 
     /// The addresses from `--join`, or else that of the cluster to which this node has yielded.
@@ -284,6 +290,7 @@ impl NodeSettings {
         &self,
         own_address: &str,
         extensions: u64,
+        exposure: Exposure,
     ) -> std::result::Result<DataDirectory, NodeError> {
         let is_managed = self.management.is_managed();
         let joins = self.looks_for_cluster() || self.management.waits_to_be_added();
@@ -291,6 +298,7 @@ impl NodeSettings {
             node: self.node_id(),
             cluster: &self.members,
             bootstrap_address: (!joins).then_some(own_address),
+            needs_init: exposure != Exposure::Loopback && !is_managed,
             shards: self.shards,
             is_managed,
         };

@@ -24,6 +24,7 @@ class DatabaseClient(BaseDatabaseClient):
         variables = {
             "RINGLITE_USER": settings_dict["USER"] or options.get("user"),
             "RINGLITE_PASSWORD": settings_dict["PASSWORD"] or options.get("password"),
+            "RINGLITE_CREDENTIALS": options.get("credentials"),
             "RINGLITE_TLS_CA": options.get("tls_ca"),
             "RINGLITE_TLS_CERT": options.get("tls_cert"),
             "RINGLITE_TLS_KEY": options.get("tls_key"),

@@ -1,16 +1,12 @@
 //! Detects that a node which lost its data directory has bootstrapped a new cluster at its old
 //! address.
 //!
-//! This happens to the first node of a cluster if its disk is replaced or not mounted: its service
-//! starts it without `--join`, and its clients would write to an empty cluster. When the old
-//! members connect and address it as its former self, it stops immediately, and does not bootstrap
-//! again.
+//! This happens to a first node that needs no `ringlite init`, as with libdqlite, if its disk is
+//! replaced or not mounted. Its clients would write to an empty cluster. When the old members
+//! connect and address it as its former self, it stops immediately, and does not bootstrap again.
 //!
 //! An address may also have been reassigned, and members of an old cluster must not stop a healthy
 //! node. So a node stops only if it is alone and has just bootstrapped.
-//!
-//! Other nodes that lost their directories may join the new cluster first. Such a cluster stops
-//! on stronger evidence, which its nodes exchange (`duplicate_cluster.rs` in `ringlite-peers`).
 
 /// How long after its bootstrap a node can be stopped as a duplicate, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;
@@ -37,7 +33,7 @@ pub struct Caller {
 }
 
 /// Whether a cluster that was bootstrapped at `since` is young enough to be stopped at `now`.
-pub fn is_young(since: u64, now: u64) -> bool {
+fn is_young(since: u64, now: u64) -> bool {
     since != 0 && (since..since.saturating_add(YOUNG_SECONDS)).contains(&now)
 }
 

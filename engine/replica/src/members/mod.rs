@@ -24,7 +24,7 @@ use ringlite_raft::NodeId;
 use capture::CaptureSupport;
 use changes::Goal;
 pub(crate) use changes::{Progress, check_newcomer};
-pub use duplicate_cluster::{Caller, OwnCluster, is_duplicate, is_young};
+pub use duplicate_cluster::{Caller, OwnCluster, is_duplicate};
 use full_disks::Disks;
 use held_requests::HeldRequests;
 use leadership_transfer::LeadershipTransfer;

@@ -72,6 +72,14 @@ impl TlsFiles {
         }
     }
 
+    /// Uses a certificate `DIR/NAME.pem` that `ringlite certificates` has created, with its key
+    /// `DIR/NAME.key` and the CA `DIR/ca.pem`.
+    pub fn from_credentials(certificate: impl Into<PathBuf>) -> Self {
+        let certificate = without_pem_text(certificate.into());
+        let key = certificate.with_extension("key");
+        Self::trusting(certificate.with_file_name("ca.pem")).with_certificate(certificate, key)
+    }
+
     /// Makes a client authenticate as `user` on every connection. A client whose certificate names
     /// a user needs no password.
     #[must_use]

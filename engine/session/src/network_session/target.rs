@@ -24,7 +24,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Validates the options `user`, `password`, `tls-ca`, `tls-cert` and `tls-key`.
+    /// Validates the options `user`, `password`, `credentials`, `tls-ca`, `tls-cert` and `tls-key`.
     ///
     /// # Errors
     /// A message with the cause and the remedy.
@@ -33,7 +33,14 @@ impl Target {
         database: String,
         options: Vec<(String, String)>,
     ) -> std::result::Result<Self, String> {
-        const NAMES: [&str; 5] = ["user", "password", "tls-ca", "tls-cert", "tls-key"];
+        const NAMES: [&str; 6] = [
+            "user",
+            "password",
+            "credentials",
+            "tls-ca",
+            "tls-cert",
+            "tls-key",
+        ];
         let mut values = [const { None }; NAMES.len()];
         for (name, value) in options {
             let Some(place) = NAMES.iter().position(|known| *known == name) else {
@@ -42,7 +49,14 @@ impl Target {
             };
             values[place] = Some(value);
         }
-        let [user, password, authority, certificate, key] = values;
+        let [user, password, credentials, files @ ..] = values;
+        let [mut authority, mut certificate, mut key] = files.map(|it| it.map(PathBuf::from));
+        if let Some(credentials) = credentials {
+            let (trusted, own) = TlsFiles::from_credentials(credentials).into_paths();
+            let (own_certificate, own_key) = own.unzip();
+            authority.get_or_insert(trusted);
+            (certificate, key) = (certificate.or(own_certificate), key.or(own_key));
+        }
         if user.is_some() != password.is_some() {
             return Err("a login needs both a user and a password".to_owned());
         }
@@ -53,8 +67,7 @@ impl Target {
             return Err("a login needs TLS: set tls_ca to the cluster's CA certificate".to_owned());
         }
         // They are read again after a failover, when the working directory may have changed.
-        let absolute =
-            |path: String| std::path::absolute(&path).unwrap_or_else(|_| PathBuf::from(path));
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         Ok(Self {
             addresses,
             database,

@@ -42,7 +42,6 @@ pub(super) fn observe(world: &World<'_>) {
         let is_excused = |since| {
             let troubles = world.troubles.between(since, time);
             troubles.contains(&Trouble::LostObjects(database))
-                || troubles.iter().any(|it| matches!(it, Trouble::Takeover(_)))
         };
         let problem = match state.map(|state| state.ledger.len() as u64) {
             Ok(length) => {
@@ -189,9 +188,8 @@ fn check_time(
     let Some(written) = start_of(sample.length).filter(|_| age < setup.retention) else {
         return Ok(());
     };
-    // Under these troubles the backup may have stored the sample's state with another time.
-    let is_timed = !(world.troubles.between(written, at).iter())
-        .any(|it| matches!(it, Trouble::WrongClock | Trouble::Takeover(_)));
+    // With a wrong clock, the backup may have stored the sample's state with another time.
+    let is_timed = !(world.troubles.between(written, at)).contains(&Trouble::WrongClock);
     let (is_fine, wall) = (age < setup.fine_retention, world.journal.wall_clock(at));
     // The coarse moment before the sample can be in an earlier timeline.
     let needed_since = if is_fine { written } else { Time::ZERO };

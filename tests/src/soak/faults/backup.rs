@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use ringlite_store::testing::Fault;
 
-use super::{Injection, disks, network};
+use super::{Injection, disks};
 use crate::small_disk::SmallDisk;
 use crate::soak::checks;
 use crate::soak::ledger::DATABASES;
-use crate::soak::world::CLIENT_HOST;
 use crate::soak::world::store::Kind;
 use crate::soak::world::troubles::Trouble;
 
@@ -68,27 +67,19 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.path())
 }
 
-/// A node boots with a new disk and a forgotten `--restore-from`, while it reaches only the store.
-/// It bootstraps a cluster and takes the backup over, and steps aside when the network is back.
+/// A node boots with a new disk and a forgotten `--restore-from`. It must not start.
 pub(super) fn take_over(fault: &mut Injection<'_>) {
     let (world, machine) = (fault.world, fault.machine);
     let _trouble = world.troubles.begin(Trouble::Takeover(machine.number));
-    let identity = || fs::read(machine.data().join("identity")).ok();
     disks::wipe(world, machine);
-    // Writes of clients to the accidental cluster would be set aside.
-    world.network.drop_packets(CLIENT_HOST, machine.host, true);
-    network::separate(world, machine.host, true);
     let mut options = world.options(machine.number);
     options.retain(|option| !option.starts_with("--join="));
     options.push(format!("--restore-from={}", world.store.url));
     machine.start(options);
-    let accidental = world.expect("restore", || identity().ok_or(machine.last_log_line()));
-    fault.hold(format_args!("node {}", machine.number));
-    network::separate(world, machine.host, false);
-    world.expect("step aside", || {
-        let has_rejoined = identity().is_some_and(|it| Some(it) != accidental);
-        has_rejoined.then_some(()).ok_or(machine.last_log_line())
+    world.expect("refusal", || {
+        let line = machine.last_log_line();
+        line.contains("archive release").then_some(()).ok_or(line)
     });
+    machine.kill();
     fault.start(machine);
-    world.network.drop_packets(CLIENT_HOST, machine.host, false);
 }

@@ -92,7 +92,7 @@ impl Machine {
         command.spawn().expect("the binary starts")
     }
 
-    /// A node stops if it cannot write its log, or finds that it has bootstrapped by accident.
+    /// A node stops if it cannot write its log, or may not take the backup over.
     fn judge_exit(&self, world: &World<'_>, status: ExitStatus) {
         let (number, now) = (self.number, world.journal.now());
         let troubles = (world.troubles).between(now.saturating_sub(EXIT_DELAY_MAX), now);

@@ -63,6 +63,7 @@ impl World<'_> {
     pub(crate) fn provision(&self) {
         let mut first = self.options(0);
         first.retain(|option| !option.starts_with("--join="));
+        Node::init(self.machines[0].data()).expect("the directory is empty");
         self.machines[0].start(first);
         for database in DATABASES {
             self.retry(|| {

@@ -16,7 +16,7 @@ pub(crate) enum Trouble {
     WrongClock,
     /// Objects in the backup of this database were deleted.
     LostObjects(&'static str),
-    /// This node runs a cluster of its own, which has taken the backup over.
+    /// This node has options that would take the backup over.
     Takeover(usize),
     /// `ringlite recover` makes a new cluster, in which the earlier change cursors have expired.
     Recovery,

@@ -126,11 +126,7 @@ fn a_cluster_is_restored_with_a_candidate_for_each_shard() {
         let latest = candidates.next_back().unwrap().split_whitespace().next();
         at = format!("{at}#{}", latest.unwrap().rsplit_once('#').unwrap().1);
     }
-    let restored = site.start(
-        "new",
-        1,
-        &["--restore-from", &site.url, "--restore-at", &at],
-    );
+    let restored = site.succeed("new", &["--restore-at", &at]);
     for database in databases {
         let mut client = restored.leader();
         client.open(database).unwrap();

@@ -1,4 +1,4 @@
-//! A share that is not mounted, a takeover by accident, and a store that fails during a stop.
+//! A share that is not mounted, a forgotten `--restore-from`, and a store that fails during a stop.
 
 use super::*;
 
@@ -36,33 +36,26 @@ fn an_unmounted_share_is_reported_and_gets_no_new_backup_without_a_command() {
 }
 
 #[test]
-fn a_restored_node_that_steps_aside_gives_the_backup_back() {
+fn a_restored_node_starts_once_for_each_release_of_its_destination() {
     let site = Site::new();
-    let mut nodes = site.start("nodes", 3, &[]);
+    let nodes = site.start("nodes", 1, &["--shards", "2"]);
     write(&nodes, "main.db", &fill(1));
-    let (manifest, owner) = (
-        Path::new(&site.url).join("shard-0.manifest"),
-        site.manifest()["cluster"].take(),
-    );
-    (0..3).for_each(|node| nodes.kill(node));
-    std::fs::remove_dir_all(&nodes.nodes[0].data).unwrap();
-    nodes.set_arguments(&site.options(&["--restore-from", &site.url]));
-    nodes.restart(0);
-    write(&nodes, "main.db", "UPDATE t SET flag = 'set aside'");
-    let taken_over = std::fs::read(&manifest).unwrap();
-    assert_ne!(site.manifest()["cluster"], owner);
-    // Without a quorum, the old cluster writes nothing yet.
-    nodes.restart(1);
-    site.wait_for_manifest("the old owner", |it| it["cluster"] == owner);
-    nodes.kill(0);
-
-    // As if the store had been unreachable then.
-    std::fs::write(&manifest, taken_over).unwrap();
-    nodes.restart(2);
-    wait_for_error(&nodes, "has taken it over");
-    nodes.restart(0);
+    let (data, from) = (site.path("drill"), ["--restore-from", &site.url]);
+    let serve = ["serve", text(&data), "--listen", "127.0.0.1:0"];
+    let is_refused = || {
+        let finished = ringlite(&[&serve[..], &site.options(&from)].concat());
+        finished.refusal().contains("ringlite archive release")
+    };
+    assert!(is_refused());
     write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
-    site.assert_current(&nodes, "main.db");
+
+    site.archive("release", &[]).succeeded();
+    let unrelated = site.start("unrelated", 1, &["--shards", "2"]);
+    wait_for_error(&unrelated, "belongs to another cluster");
+    let restored = site.start("restored", 1, &from);
+    write(&restored, "main.db", "UPDATE t SET flag = flag || 'c'");
+    assert_eq!(site.value("main.db", None, "SELECT flag FROM t"), "bc");
+    assert!(is_refused());
     site.archive("verify", &[]).succeeded();
 }
 

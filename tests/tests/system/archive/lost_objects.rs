@@ -119,8 +119,7 @@ fn an_omitted_database_outlasts_the_retention_after_a_takeover() {
     let bytes = std::fs::read(&object).unwrap();
     make_unreadable(&object);
     let short = ["--backup-retention", "1s", "--backup-fine-retention", "1s"];
-    let options = [&OFTEN[..], &short, &["--restore-from", &site.url]].concat();
-    let new = site.start("new", 1, &options);
+    let new = site.succeed("new", &[&OFTEN[..], &short].concat());
     write(&new, "main.db", "UPDATE t SET flag = 'b'");
     new.leader().drop_database("dropped.db").unwrap();
     let wait_until_gone = |part: &str| {
@@ -159,8 +158,7 @@ fn a_corrupt_encryption_header_affects_only_its_database() {
     let verified = site.archive("verify", &["--key", text(&key)]);
     assert!(verified.stderr.contains(text(&object)), "{verified:?}");
     assert!(verified.stdout.contains("b.db: ok"), "{verified:?}");
-    let options = ["--restore-from", &site.url, "--backup-key", text(&key)];
-    let restored = site.start("restored", 1, &options);
+    let restored = site.succeed("restored", &["--backup-key", text(&key)]);
     wait_for_warning(&restored, "has omitted databases", true);
     execute(&restored, "b.db", "UPDATE t SET flag = 'b'");
 }

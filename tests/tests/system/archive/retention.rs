@@ -116,7 +116,7 @@ fn neither_an_omitted_nor_one_outdated_option_shortens_the_retention() {
     assert_eq!(site.value("main.db", Some(first), FLAG), "a");
     drop(nodes);
 
-    let mut nodes = site.start("restored", 1, &["--restore-from", &site.url]);
+    let mut nodes = site.succeed("restored", &[]);
     write(&nodes, "main.db", "UPDATE t SET flag = 'c'");
     assert_eq!(site.manifest()["retention"]["ms"], 90 * 86_400_000_u64);
     restart_with(&site, &mut nodes, 0, &short);

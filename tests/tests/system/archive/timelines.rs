@@ -60,11 +60,7 @@ fn a_destroyed_cluster_comes_back_with_its_users() {
     drop(nodes);
     std::fs::remove_dir_all(site.path("old")).unwrap();
 
-    let mut nodes = site.start(
-        "new",
-        1,
-        &[&tls[..], &["--restore-from", &site.url]].concat(),
-    );
+    let mut nodes = site.succeed("new", &tls);
     assert!(!nodes.words(0).contains("ERROR"), "{}", nodes.words(0));
     nodes.set_arguments(&site.options(&tls));
     (0..2).for_each(|_| _ = nodes.join());
@@ -96,8 +92,7 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
     wait_for_error(&unrelated, "belongs to another cluster");
     site.assert_current(&first, "main.db");
 
-    let from_backup = ["--restore-from", &site.url, "--restore-at", &early];
-    let mut successor = site.start("successor", 1, &from_backup);
+    let mut successor = site.succeed("successor", &["--restore-at", &early]);
     assert_eq!(flag(&successor, "main.db"), "a");
     write(&successor, "main.db", "UPDATE t SET flag = 'c'");
     set_flag(&first, "stale");
@@ -117,7 +112,7 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
 }
 
 #[test]
-fn a_recovered_cluster_starts_new_timelines() {
+fn a_recovered_cluster_starts_new_timelines_if_it_is_told_to_keep_the_backup() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 3, &[]);
     write(&nodes, "main.db", &fill(1));
@@ -126,7 +121,13 @@ fn a_recovered_cluster_starts_new_timelines() {
     nodes.kill(survivor);
     let lost = write(&nodes, "main.db", "UPDATE t SET flag = 'lost'");
     (0..3).for_each(|number| nodes.kill(number));
-    nodes.recover(survivor);
+    let other = (survivor + 1) % 3;
+    nodes.recover(other);
+    nodes.restart(other);
+    wait_for_error(&nodes, "belongs to another cluster");
+    nodes.kill(other);
+    let data = text(&nodes.nodes[survivor].data);
+    ringlite(&["recover", data, "--yes", "--keep-backup"]).succeeded();
     nodes.restart(survivor);
     site.assert_current(&nodes, "main.db");
     assert_eq!(site.value("main.db", None, FLAG), "a");

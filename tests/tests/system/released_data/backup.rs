@@ -107,6 +107,8 @@ fn it_is_restored_and_its_node_continues_the_same_timelines() {
 fn a_new_cluster_starts_from_it_and_takes_it_over() {
     for directory in each_with("backup.tar.gz") {
         let backup = Backup(directory.path());
+        let key = directory.path().join("backup.key");
+        ringlite_archive::release(&backup.path("backup").parse().unwrap(), Some(&key)).unwrap();
         backup.continue_in("new", &["--restore-from", &backup.path("backup")]);
     }
 }

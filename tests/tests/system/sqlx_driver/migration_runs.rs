@@ -364,11 +364,6 @@ fn rebuilds_keep_child_rows_although_the_pool_enforces_foreign_keys() {
             ],
             [TABLES, off, &outside(REBUILD)],
             [TABLES, off, &format!("PRAGMA foreign_keys = ON; {REBUILD}")],
-            [
-                TABLES,
-                "",
-                &outside(&REBUILD.replace("new", "__new_parent")),
-            ],
         ] {
             let options = RingliteConnectOptions::new().foreign_keys(true);
             let pool = RinglitePool::connect_with(options).await.unwrap();

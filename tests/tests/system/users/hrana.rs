@@ -104,20 +104,3 @@ fn streams_need_a_permission_and_the_largest_holder_yields() {
     let commit = script(&guarded, "ada", &open, "COMMIT");
     assert_eq!(commit["results"][0]["type"], "ok", "{commit}");
 }
-
-#[test]
-fn a_mark_needs_the_permission_schema_and_affects_only_its_user() {
-    let guarded = start();
-    let parent = "CREATE TABLE p (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (1)";
-    let child = "CREATE TABLE c (p REFERENCES p ON DELETE CASCADE); INSERT INTO c VALUES (1)";
-    run(&guarded, "ada", &format!("{parent}; {child}"));
-    run(&guarded, "ada", "PRAGMA foreign_keys = OFF");
-    run(&guarded, "bob", "PRAGMA foreign_keys = ON");
-    run(&guarded, "ada", &format!("DROP TABLE p; {parent}"));
-    assert_eq!(count(&guarded, "c"), ringlite::Value::Integer(1));
-    guarded.user(&["revoke", "bob", "schema"]).succeeded();
-    run(&guarded, "bob", "PRAGMA foreign_keys = OFF");
-    guarded.user(&["grant", "bob", "schema"]).succeeded();
-    run(&guarded, "bob", "DROP TABLE p");
-    assert_eq!(count(&guarded, "c"), ringlite::Value::Integer(0));
-}

@@ -5,18 +5,15 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::is_young;
-
 use crate::shard::halt::Halt;
 use crate::shard::handles::Shards;
 use ringlite_log::Claim;
 use ringlite_log::cluster_id::are_other_branches;
 use ringlite_peers::Peers;
 use ringlite_peers::duplicate_cluster;
-use ringlite_peers::handshake::{Hello, Purpose, Verdict};
+use ringlite_peers::handshake::{Hello, Verdict};
 use ringlite_runtime::executor;
 
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the warning about an image outlasts the last call from the other cluster.
 const WARNING_TIME: Duration = Duration::from_secs(5);
 
@@ -46,11 +43,6 @@ impl DuplicateDetector {
         let members = self.shards.members().len();
         if let Some(claim) = duplicate_cluster::claim(identity, members, hello, now) {
             self.yield_to(claim);
-        } else if self.peers.place().is_first()
-            && let Some(claim) = duplicate_cluster::recognition(identity, hello, now)
-            && self.peers.recognition().own.replace(claim).is_none()
-        {
-            executor::spawn(Rc::clone(self).report_recognition()).detach();
         }
         let mut response = self.peers.respond(hello);
         let is_copy = self.peers.is_taken_for_a_copy(hello);
@@ -61,35 +53,7 @@ impl DuplicateDetector {
         if self.peers.place().is_first() && (is_copy || is_lone_stranger) {
             self.report_image(hello);
         }
-        if hello.purpose == Purpose::Recognised && response.verdict == Verdict::Accepted {
-            // A report counts only if the response reports the same about this node. Otherwise this
-            // node could stop later without the sender ever learning of it.
-            if self.peers.recognised_by().is_some() {
-                self.peers.recognition().others.insert(hello.sender);
-                self.yield_if_all_are_recognised();
-            } else {
-                response.verdict = Verdict::NotFormed;
-            }
-        }
         response
-    }
-
-    /// Reports to the other members that the older cluster has recognised this node, until all of
-    /// them are recognised or this cluster is no longer young.
-    async fn report_recognition(self: Rc<Self>) {
-        let identity = self.peers.identity();
-        while is_young(identity.created, identity.now()) && !self.halt.is_raised() {
-            for member in self.peers.unrecognised() {
-                if self.peers.recognised_by().is_some()
-                    && self.peers.dial(&member, Purpose::Recognised).await.is_ok()
-                {
-                    self.peers.recognition().others.insert(member.id);
-                }
-            }
-            self.yield_if_all_are_recognised();
-            executor::sleep(REPORT_INTERVAL).await;
-        }
-        self.peers.recognition().own = None;
     }
 
     /// Stops if this node has always been alone, and the caller is in a branch of its cluster and
@@ -126,18 +90,12 @@ impl DuplicateDetector {
     }
 
     async fn expire_warning(self: Rc<Self>) {
-        while self.warns_until.get() > Some(Instant::now()) {
-            executor::sleep(REPORT_INTERVAL).await;
+        let left = |until: Instant| until.checked_duration_since(Instant::now());
+        while let Some(time) = self.warns_until.get().and_then(left) {
+            executor::sleep(time).await;
         }
         self.warns_until.set(None);
         self.shards.set_warnings("image", Vec::new());
-    }
-
-    fn yield_if_all_are_recognised(&self) {
-        let own = self.peers.recognised_by();
-        if let Some(claim) = own.filter(|_| self.peers.unrecognised().is_empty()) {
-            self.yield_to(claim);
-        }
     }
 
     fn yield_to(&self, claim: Claim) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytesize::{GIB, KIB, MIB, TIB};
 use ringlite_raft::FormatLevel;
 use ringlite_replica::SHARDS_MAX;
+use ringlite_runtime::tls::TlsFiles;
 
 use super::setting::{Field::*, Setting};
 use crate::shard::ticks;
@@ -80,7 +81,7 @@ pub static SETTINGS: &[Setting] = settings! {
     ///
     /// The list includes this node. All listed nodes must be running for the first start. Without
     /// --cluster, --join or --discover, a new node forms a single-node cluster that others can
-    /// join.
+    /// join. Beyond loopback, that needs `ringlite init`.
     "cluster": "ID=HOST:PORT" = Members(|it| &mut it.members);
     /// Discover the other nodes through DNS: dns:NAME:PORT or dns-srv:NAME
     ///
@@ -89,6 +90,8 @@ pub static SETTINGS: &[Setting] = settings! {
     /// nodes and all of them respond and agree.
     "discover": "SOURCE" = Text(|it| &mut it.discover);
     /// With --discover: number of nodes that bootstrap the cluster; the same on all nodes
+    ///
+    /// A node without it only joins a cluster that the others have formed.
     "expect": "N" = Integer(0, USIZE, |it, count| it.expect = Some(count as usize));
     /// The node's id, 1 or higher
     ///
@@ -300,12 +303,21 @@ pub static SETTINGS: &[Setting] = settings! {
     "extension": "PATH[:ENTRYPOINT]" = Extensions(|it| &mut it.extensions);
 
     ["TLS and authentication"]
+    /// Enable TLS with a certificate from `ringlite certificates`, such as DIR/NAME.pem
+    ///
+    /// It is short for --tls-cert DIR/NAME.pem --tls-key DIR/NAME.key --tls-ca DIR/ca.pem.
+    "credentials": "FILE" = Path(|it, path| it.set_tls(TlsFiles::from_credentials(path)));
     /// Enable TLS, and trust certificates signed by this certificate authority (CA)
     "tls-ca": "FILE" = Path(|it, path| it.tls_ca = Some(path));
     /// Certificate to present: required for nodes, and for clients under mutual TLS
     "tls-cert": "FILE" = Path(|it, path| it.tls_cert = Some(path));
     /// Private key for --tls-cert
     "tls-key": "FILE" = Path(|it, path| it.tls_key = Some(path));
+    /// Give anonymous clients full access while there are no users, even on other machines
+    ///
+    /// Without it, a node that other machines can reach needs TLS, and requires a client
+    /// certificate until the cluster has users.
+    "insecure": "BOOL" = Switch(|it, on| it.insecure = on);
     /// Also accept and open plaintext connections, to enable TLS in a running cluster
     "tls-allow-plain": "BOOL" = Switch(|it, on| it.tls_allow_plain = on);
     /// Require clients to present a certificate signed by the CA in --tls-ca (mutual TLS)

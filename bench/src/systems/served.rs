@@ -70,5 +70,11 @@ pub(super) fn arguments(directory: &Path, addresses: &[String], id: usize) -> Ve
         &members.join(","),
         &data.to_string_lossy(),
     ];
-    words.map(str::to_owned).into()
+    // Other addresses are those of a private network.
+    let insecure = (!addresses[0].starts_with("127.")).then_some("--insecure");
+    words
+        .into_iter()
+        .chain(insecure)
+        .map(str::to_owned)
+        .collect()
 }

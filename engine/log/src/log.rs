@@ -10,8 +10,8 @@ use ringlite_raft::{Entry, EntryId, LogIndex, Term, decode_entry, record_bytes};
 use super::StorageError;
 use super::direct_file::DirectFile;
 use super::manifest::LogStart;
-use super::segment;
 use super::segment_supply::SegmentSupply;
+use super::{reserved_space, segment};
 
 /// The size of one read of short records.
 const READ_BYTES: usize = 256 << 10;
@@ -126,6 +126,14 @@ impl Log {
     /// Frees a little reserved space in the background, for a file that the disk has rejected.
     pub fn release_ballast(&self) {
         self.supply.release_ballast();
+    }
+
+    /// Whether the file system refuses to allocate this much, as under a used-up quota. It blocks.
+    pub fn refuses(&self, bytes: u64) -> bool {
+        let path = self.directory.with_file_name("reserve-probe");
+        let allocated = reserved_space::allocate(&path, bytes);
+        drop(std::fs::remove_file(path));
+        allocated.is_err_and(|error| ringlite_vfs::is_disk_full(&error))
     }
 
     /// Marks a segment that must not be reused: see [`ringlite_raft::hides_record`].

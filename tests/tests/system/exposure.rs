@@ -1,14 +1,16 @@
 //! A node that other machines can reach admits no strangers, and starts no cluster unasked.
 
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
+use ringlite_tests::certificates;
 use ringlite_tests::netns::Network;
 use ringlite_tests::nodes::wait_until;
 use ringlite_tests::process::{self, Finished};
-use ringlite_tests::{certificates, scene};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SERVE: &str = "ringlite serve data --stop-with-parent --listen $A";
 
 /// A directory with certificates, on a host whose address is `$A`.
@@ -45,7 +47,7 @@ impl Host {
     }
 
     fn run(&self, line: &str) -> Finished {
-        (self.network).on(0, || process::run(&mut self.command(line), b"", scene::TIMEOUT))
+        (self.network).on(0, || process::run(&mut self.command(line), b"", TIMEOUT))
     }
 
     /// Starts a node, and waits until the shell with these options can write.
@@ -56,14 +58,17 @@ impl Host {
         let write = format!("ringlite shell $A {client} 'CREATE TABLE IF NOT EXISTS t (a)'");
         wait_until("a write", || {
             let written = self.run(&write);
-            (written.code == Some(0)).then_some(()).ok_or(written.stderr)
+            (written.code == Some(0))
+                .then_some(())
+                .ok_or(written.stderr)
         });
         running
     }
 
     fn status_of(&self, path: &str, options: &str) -> String {
         let curl = "curl -s --noproxy '*' --cacert ca.pem -o /dev/null -w '%{http_code}'";
-        self.run(&format!("{curl} {options} \"https://$A{path}\"")).stdout
+        self.run(&format!("{curl} {options} \"https://$A{path}\""))
+            .stdout
     }
 }
 
@@ -89,18 +94,30 @@ fn without_users_a_client_needs_a_certificate() {
     host.run("ringlite init data").succeeded();
     let root = "--credentials client-root.pem";
     let _node = host.serve("--credentials $OWN", root);
-    let (query, stranger) = ("/db/query?q=SELECT+1", "ringlite shell $A --tls-ca ca.pem 'SELECT 1'");
-    assert!(host.run(stranger).refusal().contains("requires a client certificate"));
+    let (query, stranger) = (
+        "/db/query?q=SELECT+1",
+        "ringlite shell $A --tls-ca ca.pem 'SELECT 1'",
+    );
+    assert!(
+        host.run(stranger)
+            .refusal()
+            .contains("requires a client certificate")
+    );
     assert_eq!(host.status_of(query, ""), "403");
     assert_eq!(host.status_of(query, "--user any:thing"), "403");
-    assert_eq!(host.status_of("/v2/pipeline", "--data '{\"requests\": []}'"), "403");
+    assert_eq!(
+        host.status_of("/v2/pipeline", "--data '{\"requests\": []}'"),
+        "403"
+    );
     assert_eq!(host.status_of("/readyz", ""), "200");
     let certified = "--cert client-root.pem --key client-root.key";
     assert_eq!(host.status_of(query, certified), "200");
 
-    host.run(&format!("ringlite user add $A {root} root")).succeeded();
+    host.run(&format!("ringlite user add $A {root} root"))
+        .succeeded();
     assert_eq!(host.status_of(query, ""), "401");
-    host.run(&format!("ringlite user add $A {root} anybody --grant read")).succeeded();
+    host.run(&format!("ringlite user add $A {root} anybody --grant read"))
+        .succeeded();
     assert_eq!(host.status_of(query, ""), "200");
 }
 
@@ -112,7 +129,11 @@ fn an_empty_directory_becomes_a_cluster_once_for_each_init() {
     host.run("ringlite init data").succeeded();
     drop(host.serve("--insecure", ""));
     drop(host.serve("--insecure", ""));
-    assert!(host.run("ringlite init data").refusal().contains("already belongs to a node"));
+    assert!(
+        host.run("ringlite init data")
+            .refusal()
+            .contains("already belongs to a node")
+    );
     host.run("rm -r data/identity data/shard-0").succeeded();
     assert!(host.run(&serve).refusal().contains("ringlite init"));
 }

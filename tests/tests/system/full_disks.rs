@@ -338,6 +338,34 @@ fn a_member_treats_a_used_up_quota_as_a_full_disk() {
 }
 
 #[test]
+fn a_used_up_quota_fails_the_creation_of_a_database() {
+    let site = Site::start_on(1, &[], |directory, node| {
+        SmallDisk::for_node_with(directory, node, 8 * DISK_BYTES, FileSystem::Btrfs)
+    });
+    site.disks[0].set_quota(Some(1 << 20));
+    let error = site.nodes.leader().open("new").unwrap_err();
+    assert!(
+        matches!(error, ringlite::ClientError::Failure { code: FULL, .. }),
+        "{error}"
+    );
+    assert_eq!(
+        site.client()
+            .query("SELECT id FROM t", &[])
+            .unwrap()
+            .rows
+            .len(),
+        1
+    );
+    site.disks[0].set_quota(None);
+    wait_until("a new database", || {
+        site.nodes
+            .leader()
+            .open("new")
+            .map_err(|error| error.to_string())
+    });
+}
+
+#[test]
 fn many_databases_with_pending_growth_stay_writable_and_one_can_be_dropped() {
     let mut site = Site::start(1);
     site.wait_for_reserve();

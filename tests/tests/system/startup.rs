@@ -12,7 +12,7 @@ use ringlite_node::local_cluster::{Launch, LocalCluster, free_addresses};
 use ringlite_protocol::Role;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::machine;
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
 use ringlite_tests::{scene, segments};
 use rustix::process::Signal;
@@ -129,13 +129,13 @@ fn a_directory_of_somebody_else_is_refused() {
 }
 
 #[test]
-fn a_wrong_list_of_members_can_be_corrected_until_the_node_has_bootstrapped() {
+fn different_lists_of_members_form_no_cluster_and_can_be_corrected() {
     let directory = directory();
     let mut nodes = Nodes::none(PROGRAM, directory.path(), &[]);
     let numbers = [(); 3].map(|()| nodes.add(str::to_owned));
     let members = (1..).zip(nodes.all_addresses());
     let right = Vec::from_iter(members.map(|(id, address)| format!("{id}={address}"))).join(",");
-    let wrong = format!("{right},4={}", free_address());
+    let wrong = Vec::from_iter(right.split(',').step_by(2)).join(",");
     let start = |nodes: &mut Nodes, number: usize, members: &str| {
         nodes.set_arguments(&["--id", &(number + 1).to_string(), "--cluster", members]);
         nodes.restart(number);
@@ -143,12 +143,21 @@ fn a_wrong_list_of_members_can_be_corrected_until_the_node_has_bootstrapped() {
     for (number, members) in numbers.into_iter().zip([&right, &right, &wrong]) {
         start(&mut nodes, number, members);
     }
-    // The first two bootstrap the cluster, while the last waits for node 4.
+    wait_until("a rejection", || {
+        let words = numbers.map(|number| nodes.words(number)).concat();
+        words
+            .contains("another list of members")
+            .then_some(())
+            .ok_or(words)
+    });
+    for number in numbers {
+        nodes.kill(number);
+        assert!(!nodes.nodes[number].data.join("shard-0/hard-state").exists());
+    }
+    (numbers.into_iter()).for_each(|number| start(&mut nodes, number, &right));
     let mut client = nodes.leader();
     client.open(DATABASE).unwrap();
     client.execute("CREATE TABLE t (a)", &[]).unwrap();
-    nodes.stop(2);
-    start(&mut nodes, 2, &right);
     nodes.assert_identical(DATABASE);
 }
 

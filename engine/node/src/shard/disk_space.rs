@@ -3,8 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use ringlite_log::Log;
+use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{DiskSpace, Input, Replica, ShardPlace};
 use ringlite_vfs::Disk;
 
@@ -19,10 +21,14 @@ const NEW_DATABASE_BYTES: u64 = 256 << 10;
 /// The same for inodes, of which it takes up to three.
 const NEW_DATABASE_INODES: u64 = 8;
 
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Monitors a shard's disk, and remembers its last reports so that only changes are logged.
 pub(super) struct DiskMonitor {
     is_nearly_full: Cell<bool>,
     lacks_inodes: Cell<bool>,
+    /// When the space for a database was last refused, unless it has been granted since.
+    refused_at: Cell<Option<Instant>>,
     hangs: Cell<bool>,
     slow_episodes: Cell<u64>,
     /// The leader's limit on writes, because a disk is full here or elsewhere.
@@ -45,6 +51,7 @@ impl DiskMonitor {
         Self {
             is_nearly_full: Cell::new(false),
             lacks_inodes: Cell::new(false),
+            refused_at: Cell::new(None),
             hangs: Cell::new(false),
             slow_episodes: Cell::new(0),
             limit: RefCell::default(),
@@ -82,7 +89,13 @@ impl DiskMonitor {
         };
         self.replica.step(Input::DiskSpace(space));
         let by_inodes = disk.free_inodes / NEW_DATABASE_INODES;
-        let databases = (free_bytes / NEW_DATABASE_BYTES).min(by_inodes);
+        if (self.refused_at.get()).is_some_and(|at| at.elapsed() > PROBE_INTERVAL) {
+            self.probe();
+        }
+        let databases = match self.refused_at.get() {
+            Some(_) => 0,
+            None => (free_bytes / NEW_DATABASE_BYTES).min(by_inodes),
+        };
         self.replica.step(Input::SpaceForDatabases(databases));
         // A full XFS has no inodes either, since it allocates them on demand.
         self.report_inodes(by_inodes == 0 && !is_full);
@@ -93,6 +106,30 @@ impl DiskMonitor {
             self.report_own_disk(is_full, 2 * reserve_bytes);
         }
         self.report_write_limit();
+    }
+
+    /// Tries to allocate the space for a database that a request would create. A file system may
+    /// report free space to a node that has used up its quota.
+    pub(super) fn before_request(&self, request: &Request) {
+        let (Request::Open {
+            database: name,
+            create: true,
+        }
+        | Request::Admin(Admin::Create { name, .. })) = request
+        else {
+            return;
+        };
+        if self.replica.with(|it| it.find_database(name)).is_none() {
+            self.probe();
+        }
+    }
+
+    fn probe(&self) {
+        let is_refused = self.log.refuses(NEW_DATABASE_BYTES);
+        self.refused_at.set(is_refused.then(Instant::now));
+        if is_refused {
+            self.replica.push(Input::SpaceForDatabases(0));
+        }
     }
 
     fn report_own_disk(&self, is_full: bool, required_bytes: u64) {

@@ -316,6 +316,9 @@ impl Shard {
 
     /// Queues an input for the replica's next iteration.
     pub fn push(&self, input: Input) {
+        if let Input::Request { request, .. } = &input {
+            self.disk.before_request(request);
+        }
         self.replica.push(input);
     }
 

@@ -358,7 +358,8 @@ impl Readers {
                 Err(error) => Ok(Err(error)),
             };
             drop(running);
-            if !(matches!(received, Err(ReadFailure::Connection(_))) && reader.is_ended()) {
+            // After a rollback its reads fail, which a batch or an integrity check returns as rows.
+            if !reader.is_ended() {
                 reader.release();
                 return received;
             }

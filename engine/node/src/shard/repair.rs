@@ -141,6 +141,10 @@ impl Repairs {
                 break;
             }
             match self.repair_file(id).await {
+                Ok((name, 0)) => {
+                    info!("database {name} has no corrupt pages any more");
+                    break;
+                }
                 Ok((name, pages)) => {
                     info!(
                         "repaired database {name} from other nodes; corrupt pages replaced: {pages}"
@@ -176,10 +180,6 @@ impl Repairs {
         let mut repaired = 0;
         let mut next = Some(1_u32);
         while let Some(first) = next {
-            let others = self.sources_for(id);
-            if others.is_empty() {
-                return Err(failed("no other node has it"));
-            }
             let status = self.replica.with(|replica| replica.database_of(id));
             let at = status.ok_or_else(incomplete)?.commit_point;
             let database = self.sql.borrow().database(id).cloned()?;
@@ -191,6 +191,10 @@ impl Repairs {
             let check = executor::unblock(move || pin.check_file(numbers, corrupt_max));
             let check = check.await.map_err(|error| failed(&error.to_string()))?;
             next = check.next();
+            let others = self.sources_for(id);
+            if others.is_empty() && !check.damaged().is_empty() {
+                return Err(failed("no other node has it"));
+            }
             let (written, missing) = self.replace_pages(id, check, others).await?;
             none_missing(missing)?;
             repaired += written;

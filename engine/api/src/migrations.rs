@@ -2,12 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use futures_lite::future::block_on;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
-use ringlite_session::{Rebuilds, StepTransaction};
-use ringlite_syntax::statement_text::statement_texts;
 use rusqlite::ffi;
 
 use crate::on_thread::on_thread;
@@ -92,7 +88,7 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
         return Ok(false);
     };
     let number = applied as i64 + 1;
-    block_on(run_step(tx, sql)).map_err(|error| match error {
+    tx.execute_batch(sql).map_err(|error| match error {
         Error::Sqlite { code, message }
         | Error::Misuse {
             code,
@@ -105,41 +101,6 @@ fn apply_next(tx: &Tx<'_>, steps: &[&str]) -> Result<bool> {
     })?;
     tx.execute(CREATE, ())?;
     tx.execute(RECORD, (number, sql)).map(|_| true)
-}
-
-/// It is asynchronous only because sqlx's driver shares [`Rebuilds`].
-async fn run_step(tx: &Tx<'_>, sql: &str) -> Result<()> {
-    let rebuilds = Rebuilds::new(statement_texts(sql));
-    for (place, statement) in statement_texts(sql).enumerate() {
-        rebuilds.run(&Step { tx, statement }, place, false).await?;
-    }
-    Ok(())
-}
-
-struct Step<'a> {
-    tx: &'a Tx<'a>,
-    statement: &'a str,
-}
-
-impl StepTransaction for Step<'_> {
-    type Error = Error;
-
-    async fn run_statement(&self) -> Result<()> {
-        self.tx.execute_batch(self.statement)
-    }
-
-    async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>> {
-        let rows = (self.tx).query_map(sql, parameters, |row| Ok(row.values().to_vec()))?;
-        Ok(rows.concat())
-    }
-
-    fn cause(error: &Error) -> Option<&Error> {
-        Some(error)
-    }
-
-    fn error(cause: Error) -> Error {
-        cause
-    }
 }
 
 fn count_applied(tx: &Tx<'_>, steps: &[&str]) -> Result<usize> {

@@ -142,8 +142,8 @@ fn verb(sql: &str) -> Option<&str> {
 pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // Recording settings must not panic on any input.
     let mut settings = ringlite_session::RecordedSettings::default();
-    settings.note_success(sql);
-    settings.note_failure(sql);
+    settings.note_success(sql, false);
+    settings.note_failure(sql, true);
     let (Ok(text), false) = (StatementText::new(sql), sql.contains('\0')) else {
         return false;
     };

@@ -508,9 +508,6 @@ pub struct Batch {
     pub merged_at: Box<[usize]>,
     /// Whether a query whose rows are discarded still returns its columns.
     pub keeps_columns: bool,
-    /// Whether the client may continue in another session, so that a final `PRAGMA foreign_keys`
-    /// or `legacy_alter_table` is stored for its table rebuild.
-    pub leaves_marks: bool,
     /// Counts the memory of their rows and error messages.
     pub meter: Option<Arc<dyn MemoryMeter>>,
     /// Their progress.
@@ -532,7 +529,6 @@ impl Batch {
             is_standalone: false,
             merged_at: Box::default(),
             keeps_columns: false,
-            leaves_marks: false,
             meter: None,
             progress: BatchProgress::default(),
         }

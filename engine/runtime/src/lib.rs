@@ -16,7 +16,6 @@ pub mod deadline;
 pub mod direct_io;
 mod dma_buffer;
 pub mod executor;
-pub mod leader_clock;
 pub mod machine;
 pub mod printable;
 pub mod set_aside;

@@ -11,7 +11,6 @@
 //! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`ChangeReader`] | a consumer of a database's change stream |
-//! | [`Rebuilds`] | keeps child rows during a step of a migration |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a connection, for the shell |
 //! | [`ExclusiveSession`] | a session of one asynchronous caller, with or without a node |
@@ -42,7 +41,6 @@ pub mod machine;
 mod network_session;
 mod read_transaction;
 mod reads;
-mod rebuilds;
 mod remote_session;
 mod route;
 mod router;
@@ -70,7 +68,6 @@ pub use machine::{Attempted, Failure, RecordedSettings, WriteId};
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;
-pub use rebuilds::{Rebuilds, StepTransaction};
 pub use route::{Route, Step};
 pub use router::Router;
 pub use session::{InterruptHandle, Session};

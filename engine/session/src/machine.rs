@@ -474,7 +474,7 @@ impl ClientMachine {
         };
         if let Some((state, transaction)) = report {
             (conclusion.state, conclusion.transaction) = (state, Some(transaction));
-            self.record_settings(&sql, conclusion, is_in_doubt);
+            self.record_settings((&sql, is_member), conclusion, is_in_doubt);
             (conclusion.follow_ups).extend(queries_state.then_some(FollowUp::PrivateState));
         }
     }
@@ -570,12 +570,17 @@ impl ClientMachine {
         call.conclude(Err(error));
     }
 
-    fn record_settings(&mut self, sql: &str, conclusion: &mut Conclusion, was_in_doubt: bool) {
+    fn record_settings(
+        &mut self,
+        (sql, was_open): (&str, bool),
+        conclusion: &mut Conclusion,
+        was_in_doubt: bool,
+    ) {
         match &conclusion.result {
             Ok(Reply::NotCommitted | Reply::Expired) => {}
             Ok(_) if was_in_doubt => {
                 let before = *self.settings.get();
-                self.settings.note_success(sql);
+                self.settings.note_success(sql, was_open);
                 // The recorded reply of a script was returned without running its PRAGMAs.
                 if *self.settings.get() != before {
                     let pragmas = self.settings.get().iter().map(FollowUp::Replay);
@@ -583,11 +588,11 @@ impl ClientMachine {
                     conclusion.follow_ups.reverse();
                 }
             }
-            Ok(_) => self.settings.note_success(sql),
+            Ok(_) => self.settings.note_success(sql, was_open),
             // The next session gets the settings from before the request.
             Err(Error::Stopped | Error::DatabaseGone { .. } | Error::OutcomeUnknown) => {}
             Err(_) => {
-                let probe = self.settings.note_failure(sql);
+                let probe = self.settings.note_failure(sql, was_open);
                 conclusion.follow_ups.extend(probe.map(FollowUp::Probe));
             }
         }

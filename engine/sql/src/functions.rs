@@ -108,3 +108,9 @@ pub(super) unsafe fn register(
         code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
     }
 }
+
+/// Removes the modules of all virtual tables from a connection.
+pub fn drop_modules(connection: &Connection) {
+    // SAFETY: the handle is open, and null means that no module is kept.
+    unsafe { rusqlite::ffi::sqlite3_drop_modules(connection.handle(), std::ptr::null_mut()) };
+}

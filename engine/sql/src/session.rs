@@ -23,13 +23,11 @@ mod exclusive;
 mod execution;
 mod exposure;
 mod first_step;
-mod marks;
 mod own_state;
 mod permissions;
 mod pool;
 mod prepared;
 mod read_validation;
-mod rebuild;
 mod recording;
 mod replay;
 mod request_scope;
@@ -54,7 +52,6 @@ use pool::Cached;
 pub use pool::Spare;
 pub(super) use pool::{IdleSession, Pool};
 use read_validation::ReadValidation;
-use rebuild::Rebuilds;
 use recording::Recording;
 use ringlite_replica::{
     Error,
@@ -97,7 +94,6 @@ pub(super) struct SqlSession {
     reads: ReadValidation,
     deletion: Deletion,
     recording: Recording,
-    rebuilds: Rebuilds,
     /// Whether an application thread is using it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
@@ -121,7 +117,6 @@ impl SqlSession {
             reads: ReadValidation::new(session.options.repeats_reads),
             deletion: Deletion::default(),
             recording: Recording::default(),
-            rebuilds: Rebuilds::default(),
             was_borrowed: false,
             was_exposed: false,
             serves_closures: false,

@@ -4,11 +4,9 @@
 //! from one to the next.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
-use ringlite_runtime::leader_clock::{LeaderClock, Timestamp};
-use ringlite_runtime::lock;
 use ringlite_statistics::Totals;
 
 use super::functions::Functions;
@@ -81,6 +79,14 @@ const PRAGMAS: [Pragma; 19] = [
 const FOREIGN_KEYS: usize = 0;
 const DEFER_FOREIGN_KEYS: usize = PRAGMAS.len() - 1;
 
+// The values of `foreign_keys`. SQLite reads all but the first as on, so a PRAGMA with one of them
+// restores the same state in another session.
+const OFF: u32 = 0;
+/// Switched on outside a transaction, and never off. Only this applies to DROP and ALTER TABLE.
+const ON: u32 = 1;
+const ON_AFTER_OFF: u32 = 2;
+const ON_IN_TRANSACTION: u32 = 3;
+
 /// One `PRAGMA name = value` that sets a session setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
@@ -89,11 +95,22 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// `PRAGMA foreign_keys = OFF`.
-    pub const FOREIGN_KEYS_OFF: Self = Self {
-        index: FOREIGN_KEYS,
-        value: 0,
-    };
+    /// Switches foreign keys off, or back on without applying them to DROP and ALTER TABLE.
+    pub const fn foreign_keys(are_on: bool) -> Self {
+        Self {
+            index: FOREIGN_KEYS,
+            value: if are_on { ON_AFTER_OFF } else { OFF },
+        }
+    }
+
+    /// What it means if it runs within a transaction.
+    #[must_use]
+    pub const fn in_transaction(mut self) -> Self {
+        if self.index == FOREIGN_KEYS && self.value == ON {
+            self.value = ON_IN_TRANSACTION;
+        }
+        self
+    }
 
     /// `PRAGMA defer_foreign_keys`, on or off.
     pub(super) const fn defer_foreign_keys(is_on: bool) -> Self {
@@ -112,6 +129,8 @@ impl Setting {
         let value = match PRAGMAS[index].domain {
             Domain::SecureDelete | Domain::PageCount if !is_main => return None,
             Domain::SecureDelete if value.eq_ignore_ascii_case("fast") => 2,
+            Domain::Flag if index == FOREIGN_KEYS && value == "2" => ON_AFTER_OFF,
+            Domain::Flag if index == FOREIGN_KEYS && value == "3" => ON_IN_TRANSACTION,
             Domain::Flag | Domain::SecureDelete => u32::from(is_true(value)),
             Domain::RowCount => u32::try_from(number(value)? & 0x7fff_ffff).ok()?,
             Domain::PageCount => {
@@ -147,6 +166,7 @@ impl Setting {
         };
         match PRAGMAS[self.index].domain {
             Domain::Encoding => format!("{current} = '{}'", ENCODINGS[value as usize]),
+            Domain::Flag => format!("{current} = {}", value.min(1)),
             _ => format!("{current} = {value}"),
         }
     }
@@ -164,7 +184,7 @@ impl Setting {
     /// Whether a new connection has this value, given the default for foreign keys.
     pub fn is_initial(self, foreign_keys: bool) -> bool {
         match self.index {
-            FOREIGN_KEYS => self.value == u32::from(foreign_keys),
+            FOREIGN_KEYS => (self.value != OFF) == foreign_keys,
             index => self.value == PRAGMAS[index].initial,
         }
     }
@@ -195,7 +215,12 @@ impl Settings {
 
     /// Adds a setting, or replaces the value of its PRAGMA.
     pub fn set(&mut self, setting: Setting) {
-        self.0[setting.index] = Some(setting.value);
+        let value = &mut self.0[setting.index];
+        *value = Some(match (setting.index, *value, setting.value) {
+            (FOREIGN_KEYS, Some(OFF | ON_AFTER_OFF), ON | ON_IN_TRANSACTION) => ON_AFTER_OFF,
+            (FOREIGN_KEYS, Some(ON), ON_IN_TRANSACTION) => ON,
+            (_, _, value) => value,
+        });
     }
 
     /// Forgets the value of the same PRAGMA as `setting`.
@@ -224,6 +249,18 @@ impl Settings {
         self.0[FOREIGN_KEYS].map(|value| value != 0)
     }
 
+    /// Whether the session has asked for foreign keys to apply to DROP and ALTER TABLE.
+    pub(super) fn enforces_drops(&self) -> bool {
+        self.0[FOREIGN_KEYS] == Some(ON)
+    }
+
+    /// The same with the state of `foreign_keys` that `other` has.
+    #[must_use]
+    pub(super) fn with_foreign_keys_of(mut self, other: &Self) -> Self {
+        self.0[FOREIGN_KEYS] = other.0[FOREIGN_KEYS];
+        self
+    }
+
     /// Whether `PRAGMA query_only` is on.
     pub(super) fn is_query_only(&self) -> bool {
         (self.iter()).any(|it| it.name() == "query_only" && it.value != 0)
@@ -231,7 +268,7 @@ impl Settings {
 
     /// The same with this choice about foreign keys.
     #[must_use]
-    pub fn with_foreign_keys(mut self, choice: Option<bool>) -> Self {
+    pub(super) fn with_foreign_keys(mut self, choice: Option<bool>) -> Self {
         self.0[FOREIGN_KEYS] = choice.map(u32::from);
         self
     }
@@ -278,7 +315,6 @@ pub struct Environment {
     pub temporary_directory: Arc<Path>,
     leader_period: Arc<AtomicU64>,
     pub(super) tenure: Arc<Tenure>,
-    leader_clock: Arc<Mutex<LeaderClock>>,
 }
 
 impl Environment {
@@ -291,7 +327,6 @@ impl Environment {
             temporary_directory: temporary_directory.into(),
             leader_period: Arc::default(),
             tenure: Arc::default(),
-            leader_clock: Arc::default(),
         }
     }
 
@@ -303,11 +338,6 @@ impl Environment {
     pub(super) fn end_leader_period(&self) {
         self.leader_period.fetch_add(1, Ordering::Relaxed);
         self.tenure.begin();
-        *lock(&self.leader_clock) = LeaderClock::default();
-    }
-
-    pub(super) fn now(&self) -> Timestamp {
-        lock(&self.leader_clock).now()
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use calls::OpenCall;
 use inspection::{Inspection, RECOMPILATIONS_MAX};
-pub(super) use internal::{InternalStatements, literal};
+pub(super) use internal::InternalStatements;
 use ringlite_replica::{Error, rows::Column};
 use ringlite_statistics::Meter;
 use rusqlite::{Connection, ffi};

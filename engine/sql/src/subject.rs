@@ -1,6 +1,5 @@
 //! The setting, savepoint or table that a statement acts on, where the session keeps track of it.
 
-use ringlite_syntax::literal::quoted;
 use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
 
 use super::pragmas;
@@ -11,21 +10,6 @@ use super::settings::Setting;
 pub(super) struct TableName {
     pub(super) schema: String,
     pub(super) name: String,
-}
-
-impl TableName {
-    /// Another table of the same database.
-    pub(super) fn sibling(&self, name: &str) -> Self {
-        Self {
-            schema: self.schema.clone(),
-            name: name.to_owned(),
-        }
-    }
-
-    /// The quoted name with its schema, for use in SQL.
-    pub(super) fn qualified(&self) -> String {
-        format!("{}.{}", quoted(&self.schema), quoted(&self.name))
-    }
 }
 
 /// The object that a statement acts on.

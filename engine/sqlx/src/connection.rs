@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
@@ -368,10 +367,6 @@ impl Connection for RingliteConnection {
             return Ok(());
         }
         self.session.check()?;
-        if self.session.imitates_default.load(Ordering::Relaxed) {
-            let what = "a migration has changed this connection's foreign_keys: use another one";
-            return Err(Error::Configuration(what.into()));
-        }
         let backend = self.session.backend();
         let is_recent = self.replied.is_some_and(|at| at.elapsed() < PING_INTERVAL);
         // A request would keep an abandoned transaction from timing out.

@@ -21,9 +21,6 @@ pub(crate) struct Session {
     levels: AtomicUsize,
     /// Whether a rollback has failed, so that the pool must not reuse the connection.
     is_broken: AtomicBool,
-    /// Whether a migration has switched foreign keys back on, in place of restoring their default.
-    /// The two differ for table rebuilds, so the pool must not reuse the connection either.
-    pub(crate) imitates_default: AtomicBool,
 }
 
 impl Session {
@@ -32,7 +29,6 @@ impl Session {
             backend: RwLock::new(Arc::new(backend)),
             levels: AtomicUsize::new(0),
             is_broken: AtomicBool::new(false),
-            imitates_default: AtomicBool::new(false),
         }
     }
 
@@ -174,7 +170,6 @@ impl Session {
 
     /// Continues in a new session with these PRAGMAs.
     pub(crate) fn replace(&self, settings: ringlite_sql::settings::Settings) {
-        self.imitates_default.store(false, Relaxed);
         let next = Arc::new(self.backend().fork(settings, |_| {}));
         *self.backend.write().unwrap_or_else(PoisonError::into_inner) = next;
     }

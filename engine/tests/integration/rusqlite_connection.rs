@@ -108,11 +108,10 @@ fn it_cannot_drop_a_parent_and_lose_its_children() {
     let run = |sql| database.write(|tx| tx.with_connection(|it| it.execute_batch(sql)));
     let error = run("DROP TABLE t").unwrap_err();
     assert!(error.to_string().contains("child tables"), "{error}");
-    let rebuild = "ALTER TABLE t RENAME TO old; CREATE TABLE t (x UNIQUE);
-                   INSERT INTO t SELECT x FROM old";
+    let copy = "CREATE TABLE new (x UNIQUE); INSERT INTO new SELECT x FROM t";
     let rebuilt = database.write(|tx| {
-        tx.with_connection(|connection| connection.execute_batch(rebuild))?;
-        tx.execute("DROP TABLE old", ())
+        tx.with_connection(|connection| connection.execute_batch(copy))?;
+        tx.execute_batch("DROP TABLE t; ALTER TABLE new RENAME TO t")
     });
     rebuilt.unwrap();
     assert_eq!(database.query_as("SELECT x FROM child", ()), Ok(vec![1]));

@@ -13,8 +13,6 @@ fuzz_target!(|bytes: &[u8]| {
         ringlite_syntax::statement_text::calls_function(statement, &["changes"]);
         ringlite_syntax::statement_text::may_create_private_state(statement);
     }
-    let statements = ringlite_syntax::statement_text::statement_texts(&sql);
-    drop(ringlite_session::Rebuilds::new(statements));
     let alter = format!("ALTER TABLE t {sql}");
     drop(ringlite_syntax::table_change::TableChange::parse(&alter));
 });

@@ -416,37 +416,3 @@ fn vacuum_into_needs_the_permission_backup() {
     copier.execute(vacuum, &[]).unwrap();
     assert!(copy.exists());
 }
-
-/// A session can read and replace the temporary table in which a deferred DROP saves its keys.
-#[test]
-fn a_deferred_drop_grants_nothing() {
-    let server = Server::start(&USERS[7..]);
-    server.fill("app", 0);
-    server.fill("app.other", 0);
-    let run = |user: &str, sql: &str| {
-        let script = format!(
-            "ATTACH 'app.other' AS o; BEGIN; CREATE TABLE child (a REFERENCES keyed);
-             DROP TABLE main.keyed; {sql}; COMMIT"
-        );
-        server.client(user, "app").execute(&script, &[])
-    };
-    assert!(is_denied(&run("builder", "SELECT 1")));
-    let replace = "DROP TABLE temp.ringlite_dropped_0;
-                   CREATE TEMP VIEW ringlite_dropped_0 AS SELECT v FROM o.plain";
-    assert!(is_denied(&run("owner", replace)));
-
-    server.user("revoke", &["owner", "write", "--on", "app.other"]);
-    server.user("grant", &["owner", "read", "--on", "app.other"]);
-    let trigger = "CREATE TABLE main.keyed (id INTEGER PRIMARY KEY);
-        DROP TABLE temp.ringlite_dropped_0; DROP TABLE main.sink;
-        CREATE TEMP TABLE ringlite_dropped_0 (id INTEGER PRIMARY KEY);
-        CREATE TEMP TABLE k (a REFERENCES ringlite_dropped_0 ON DELETE CASCADE);
-        INSERT INTO ringlite_dropped_0 VALUES (1); INSERT INTO k VALUES (1);
-        CREATE TEMP TRIGGER t AFTER DELETE ON k BEGIN DELETE FROM sink; END";
-    run("owner", trigger).unwrap();
-    let left = answer(
-        &mut server.client("root", "app.other"),
-        "SELECT 1 FROM sink",
-    );
-    assert!(!left.unwrap().is_empty());
-}

@@ -1,8 +1,6 @@
-//! Dropping a parent table within a transaction: a rebuild keeps the child rows, and any other DROP
-//! has the outcome that it has in SQLite with foreign keys on.
+//! DROP and ALTER TABLE run with foreign keys off, unless the session has asked for them.
 
-use ringlite::{Database, Node, Statements, Value};
-use rusqlite::Connection;
+use ringlite::{Database, Node, Statements};
 use tempfile::TempDir;
 
 const ACTIONS: [&str; 6] = [
@@ -56,8 +54,8 @@ fn a_rebuild_keeps_the_child_rows() {
     let legacy = format!("PRAGMA legacy_alter_table = ON; {rename_first}");
     let twice = format!("{REBUILD}; {REBUILD}");
     for action in ACTIONS {
-        for rebuild in [REBUILD, &recreate, &rename_first, &legacy, &twice] {
-            for way in ["write", "begin", "script", "savepoint"] {
+        for rebuild in [REBUILD, &recreate, &legacy, &twice] {
+            for way in ["write", "begin", "script", "savepoint", "autocommit"] {
                 let database = family(&node, "app", action);
                 let script = |sql: String| database.execute(&sql, ()).map(drop);
                 let done = match way {
@@ -67,6 +65,7 @@ fn a_rebuild_keeps_the_child_rows() {
                         tx.commit()
                     }),
                     "script" => script(format!("BEGIN; {rebuild}; COMMIT")),
+                    "autocommit" => script(rebuild.to_owned()),
                     _ => script(format!("SAVEPOINT s; {rebuild}; RELEASE s")),
                 };
                 let case = format!("{way}, {action}: {rebuild}");
@@ -84,129 +83,30 @@ fn a_rebuild_keeps_the_child_rows() {
     }
 }
 
-/// Parents with each kind of key, and the reference of their child.
-const KEYS: [(&str, &str); 6] = [
-    ("(k INTEGER PRIMARY KEY, l)", "(a) REFERENCES p"),
-    ("(k TEXT PRIMARY KEY, l)", "(a) REFERENCES P (k)"),
-    ("(k, l TEXT COLLATE NOCASE UNIQUE)", "(b) REFERENCES p (l)"),
-    (
-        "(k INT, l, PRIMARY KEY (l, k)) WITHOUT ROWID",
-        "(b, a) REFERENCES \"p\"",
-    ),
-    (
-        "(k, l); CREATE UNIQUE INDEX i ON p (k, l)",
-        "(a, b) REFERENCES p (k, l)",
-    ),
-    ("(k, l)", "(a) REFERENCES p (k)"),
-];
-
-const DROPS: [&str; 11] = [
-    "BEGIN; DROP TABLE p; CREATE VIEW p AS SELECT 1;
-     CREATE TRIGGER v INSTEAD OF INSERT ON p BEGIN SELECT 1; END; COMMIT",
-    "BEGIN; DROP TABLE p; CREATE UNIQUE INDEX p ON q (k); COMMIT",
-    "BEGIN; DROP TABLE p; COMMIT",
-    "SAVEPOINT a; SAVEPOINT b; DROP TABLE p; RELEASE b; SAVEPOINT a; RELEASE a; RELEASE A",
-    "BEGIN; SAVEPOINT a; DROP TABLE p; RELEASE a; END",
-    "BEGIN; ALTER TABLE p RENAME TO r; DROP TABLE r; COMMIT",
-    "BEGIN; DROP TABLE p; SAVEPOINT a; CREATE TABLE p (k); ROLLBACK TO a; COMMIT",
-    "BEGIN; DROP TABLE p; CREATE TABLE p (k INTEGER PRIMARY KEY, l); DROP TABLE p; COMMIT",
-    "BEGIN; DROP TABLE p; CREATE TEMP TABLE p (k); DROP TABLE temp.p; COMMIT",
-    "BEGIN; DROP TABLE q; DROP TABLE p; COMMIT",
-    "DROP TABLE p",
-];
-
 #[test]
-fn any_other_drop_has_the_outcome_of_sqlite() {
+fn a_drop_cascades_only_if_foreign_keys_were_switched_on_outside_a_transaction_and_never_off() {
     let (_directory, node) = start();
-    let dump = "SELECT group_concat(line, ' ') FROM (
-        SELECT quote(a) || quote(b) || quote(q) AS line FROM c UNION ALL SELECT 'log' || a FROM log
-        UNION ALL SELECT name FROM sqlite_schema UNION ALL SELECT name FROM sqlite_temp_schema
-        ORDER BY 1)";
-    for ((parent, reference), action) in KEYS.iter().flat_map(|key| ACTIONS.map(|at| (key, at))) {
-        // The third child row is an orphan, which a cascade leaves alone.
-        let schema = format!(
-            "PRAGMA foreign_keys = OFF; BEGIN; DROP TABLE IF EXISTS c; DROP TABLE IF EXISTS p;
-             DROP TABLE IF EXISTS q; DROP TABLE IF EXISTS log; CREATE TABLE log (a);
-             CREATE TABLE p {parent}; CREATE TABLE q (k INTEGER PRIMARY KEY);
-             CREATE TABLE c (a, b, q REFERENCES q ON DELETE SET NULL,
-                 FOREIGN KEY {reference} {action});
-             CREATE TRIGGER t AFTER DELETE ON c BEGIN INSERT INTO log VALUES (old.a); END;
-             INSERT INTO p VALUES (1, 'x'), (2, 'y'); INSERT INTO q VALUES (1);
-             INSERT INTO c VALUES (1, 'X', 1), ('2', 'y', NULL), (7, 'z', 1); COMMIT"
-        );
-        for script in DROPS {
-            let plain = Connection::open_in_memory().unwrap();
-            plain.execute_batch(&schema).unwrap();
-            let expected = plain.execute_batch(&format!("PRAGMA foreign_keys = ON; {script}"));
-            drop(plain.execute_batch("ROLLBACK"));
-            node.database("app").unwrap().execute(&schema, ()).unwrap();
-            let database = node.database("app").unwrap();
-            let found = database.execute(script, ());
-            let case = format!("{parent}, {action}: {script}: {found:?}, {expected:?}");
-            assert_eq!(found.is_ok(), expected.is_ok(), "{case}");
-            let expected = Value::Text(plain.query_row(dump, [], |row| row.get(0)).unwrap());
-            let found = database.query(dump, ()).unwrap().into_values();
-            assert_eq!(found, [[expected]], "{case}");
-            // Only one of the scripts leaves this view.
-            drop(database.execute("DROP VIEW p", ()));
-        }
-    }
-}
-
-#[test]
-fn a_table_that_restricts_its_own_drop_is_rebuilt_but_dropped_only_as_in_sqlite() {
-    let (_directory, node) = start();
-    let tables = [
-        "(id INTEGER PRIMARY KEY, up REFERENCES p ON DELETE RESTRICT)",
-        "(id UNIQUE, up REFERENCES P (id) ON DELETE RESTRICT)",
-    ];
-    // SQLite deletes in the order of the rows, so a parent that comes first is still referred to.
-    let rows = [
-        "(1, NULL), (2, 1)",
-        "(1, 2), (2, NULL)",
-        "(2, NULL), (1, 2)",
-    ];
-    let mut failures = 0;
-    for (table, rows) in tables.iter().flat_map(|table| rows.map(|at| (table, at))) {
-        let schema = format!("CREATE TABLE p {table}; INSERT INTO p VALUES {rows}");
-        let plain = Connection::open_in_memory().unwrap();
-        plain.execute_batch(&schema).unwrap();
-        let expected = plain.execute_batch("PRAGMA foreign_keys = ON; DROP TABLE p");
-        failures += usize::from(expected.is_err());
-        let database = node.database("app").unwrap();
-        database.execute(&schema, ()).unwrap();
-        let rebuild = format!(
-            "BEGIN; CREATE TEMP TABLE old AS SELECT * FROM p; DROP TABLE p; CREATE TABLE p {table};
-             INSERT INTO p SELECT * FROM old; DROP TABLE old; COMMIT"
-        );
-        database.execute(&rebuild, ()).unwrap();
-        let found = database.execute("BEGIN; DROP TABLE p; COMMIT", ());
-        assert_eq!(found.is_ok(), expected.is_ok(), "{schema}: {found:?}");
-        let clean_up = "PRAGMA foreign_keys = OFF; DROP TABLE IF EXISTS p";
-        database.execute(clean_up, ()).unwrap();
-    }
-    assert_eq!(failures, 3);
-}
-
-#[test]
-fn a_drop_that_is_rolled_back_has_no_effect() {
-    let (_directory, node) = start();
-    let database = family(&node, "app", "ON DELETE CASCADE");
-    for script in [
-        "BEGIN; DROP TABLE p; ROLLBACK; BEGIN; COMMIT",
-        "BEGIN; SAVEPOINT a; DROP TABLE p; ROLLBACK TO a; COMMIT",
+    let (on, off) = ("PRAGMA foreign_keys = ON", "PRAGMA foreign_keys = OFF");
+    for (before, expected) in [
+        (&[][..], 2),
+        (&[on], 0),
+        (&[on, "BEGIN", on, "COMMIT"], 0),
+        (&["BEGIN", on], 2),
+        (&["BEGIN", on, "COMMIT"], 2),
+        (&["BEGIN", on, "COMMIT", on], 0),
+        (&[off, on], 2),
+        (&[on, "BEGIN", off, on, "COMMIT", on], 2),
     ] {
-        database.execute(script, ()).unwrap();
-        assert_eq!(children(&database), 2, "{script}");
+        let database = family(&node, "app", "ON DELETE CASCADE");
+        for sql in before {
+            database.execute(sql, ()).unwrap();
+        }
+        assert_eq!(number(&database, "PRAGMA foreign_keys"), 1, "{before:?}");
+        let orphan = database.execute("INSERT INTO c VALUES (3)", ());
+        assert_eq!(orphan.unwrap_err().code(), 787, "{before:?}");
+        database.execute("DROP TABLE p", ()).unwrap();
+        assert_eq!(children(&database), expected, "{before:?}");
     }
-    // After a failed COMMIT the transaction is open, and can be completed.
-    let database = family(&node, "app", "");
-    let insert = "INSERT INTO c (rowid, p) VALUES (77, 1)";
-    let script = format!("BEGIN; {insert}; DROP TABLE p");
-    database.execute(&script, ()).unwrap();
-    assert_eq!(database.execute("COMMIT", ()).unwrap_err().code(), 787);
-    let committed = database.execute("DROP TABLE c; COMMIT", ()).unwrap();
-    assert_eq!(committed.last_insert_rowid, 77);
 }
 
 #[test]
@@ -238,12 +138,12 @@ fn attached_databases_and_several_parents_are_rebuilt() {
          COMMIT"
     );
     database.execute(&script, ()).unwrap();
-    assert_eq!([children(&database), children(&other)], [2, 0]);
+    assert_eq!([children(&database), children(&other)], [2, 2]);
 }
 
 /// The statement was compiled when there was nothing to drop.
 #[test]
-fn a_cached_drop_is_deferred_too() {
+fn a_cached_drop_keeps_the_child_rows_too() {
     let (_directory, node) = start();
     let database = node.database("app").unwrap();
     let script = format!("BEGIN; DROP TABLE IF EXISTS p; {CREATE}; COMMIT");
@@ -253,65 +153,17 @@ fn a_cached_drop_is_deferred_too() {
     assert_eq!(children(&database), 2);
 }
 
-#[test]
-fn a_drop_keeps_the_count_of_deferred_violations() {
-    let (_directory, node) = start();
-    let database = family(&node, "app", "DEFERRABLE INITIALLY DEFERRED");
-    let orphan = format!(
-        "BEGIN; INSERT INTO c VALUES (9); CREATE TEMP TABLE old AS SELECT * FROM p; DROP TABLE p;
-         {CREATE}; INSERT INTO p SELECT * FROM old; COMMIT"
-    );
-    let error = database.execute(&orphan, ()).unwrap_err();
-    assert!(error.is_constraint_violation(), "{error}");
-    assert_eq!(children(&node.database("app").unwrap()), 2);
-}
-
 /// With `count_changes`, SQLite returns a row after it has emptied a parent and before it drops it.
 #[test]
 fn a_drop_that_counts_its_changes_is_completed() {
     let (_directory, node) = start();
     for script in ["BEGIN; DROP TABLE p; COMMIT", "DROP TABLE p"] {
         let database = family(&node, "app", "ON DELETE CASCADE");
-        database.execute("PRAGMA count_changes = ON", ()).unwrap();
+        database
+            .execute("PRAGMA count_changes = ON; PRAGMA foreign_keys = ON", ())
+            .unwrap();
         database.execute(script, ()).unwrap();
         let tables = number(&database, "SELECT count(*) FROM sqlite_schema");
         assert_eq!([tables, children(&database)], [1, 0], "{script}");
-    }
-}
-
-#[test]
-fn rebuilds_that_share_a_temporary_name_keep_their_children_apart() {
-    let (_directory, node) = start();
-    let rebuild = |table: &str| {
-        format!(
-            "ALTER TABLE {table} RENAME TO [Old]; CREATE TABLE {table} (id INTEGER PRIMARY KEY);
-             INSERT INTO {table} SELECT id FROM old; DROP TABLE old"
-        )
-    };
-    let [p, q, lone] = ["p", "q", "lone"].map(rebuild);
-    let drop_q = "ALTER TABLE q RENAME TO old; DROP TABLE old";
-    // The former name belongs to an unrelated table here.
-    let replace =
-        "ALTER TABLE p RENAME TO r; CREATE TABLE p (x); CREATE TABLE new (id PRIMARY KEY);
-        INSERT INTO new SELECT id FROM r; DROP TABLE r; ALTER TABLE new RENAME TO r";
-    let state = "SELECT (SELECT count(*) || `table` FROM c, pragma_foreign_key_list('c'))
-        || (SELECT count(*) || ifnull(`table`, '') FROM d, pragma_foreign_key_list('d'))";
-    let cases = [
-        (format!("{p}; {q}"), "2p1q"),
-        (format!("{p}; {lone}; {q}; {p}"), "2p1q"),
-        (format!("{p}; SAVEPOINT s; {q}; ROLLBACK TO s; {q}"), "2p1q"),
-        (format!("{p}; {drop_q}"), "2p0"),
-        (replace.to_owned(), "2r1q"),
-    ];
-    for (number, (script, expected)) in cases.into_iter().enumerate() {
-        let database = family(&node, &format!("app{number}"), "ON DELETE CASCADE");
-        let script = format!(
-            "CREATE TABLE q (id INTEGER PRIMARY KEY); INSERT INTO q VALUES (7);
-             CREATE TABLE d (q REFERENCES q ON DELETE CASCADE); INSERT INTO d VALUES (7);
-             CREATE TABLE lone (id INTEGER PRIMARY KEY); BEGIN; {script}; COMMIT"
-        );
-        database.execute(&script, ()).unwrap();
-        let found = database.query(state, ()).unwrap().into_values();
-        assert_eq!(found, [[Value::Text(expected.into())]], "{script}");
     }
 }

@@ -70,8 +70,6 @@ pub(super) struct Execution<'a> {
     /// The transaction that the client expects, although its BEGIN has failed or was not reached.
     missing: Nesting,
     pacer: Pacer,
-    /// Whether no statement of the request follows the current one.
-    is_last: bool,
     /// The memory of the request and its large results, and the size of its small results so far.
     request_bytes: usize,
     result_bytes: usize,
@@ -93,7 +91,6 @@ impl<'a> Execution<'a> {
             may_chain: true,
             missing: Nesting::default(),
             pacer: Pacer::new(),
-            is_last: false,
             request_bytes,
             result_bytes: 0,
             results: ResultMemory::default(),
@@ -109,15 +106,7 @@ impl<'a> Execution<'a> {
         requests: &[Request],
     ) -> Attempted<(Vec<Answer>, ResultMemory)> {
         let mut answers = Vec::with_capacity(requests.len());
-        let runs = |request: &Request| {
-            matches!(
-                request,
-                Request::Execute(_) | Request::Batch(_) | Request::Sequence(_)
-            )
-        };
-        let last = requests.iter().rposition(runs);
         for (number, request) in requests.iter().enumerate() {
-            self.is_last = Some(number) == last;
             answers.push(self.answer(request, &requests[number + 1..]).await?);
             self.pacer.yield_if_due().await;
         }
@@ -240,13 +229,6 @@ impl<'a> Execution<'a> {
         later: &[Request],
     ) -> Attempted<Vec<Option<Outcome>>> {
         let mut outcomes = Vec::with_capacity(steps.len());
-        let is_last_request = self.is_last;
-        // Go's driver appends a step that rolls back after a failure.
-        let rolls_back = |step: &Step| {
-            let sql = step.stmt.sql.as_ref();
-            sql.is_some_and(|Sql(sql)| is_one_of(first_keyword(sql), &["ROLLBACK"]))
-        };
-        let last = steps.iter().rposition(|step| !rolls_back(step));
         let mut has_failed = false;
         while let Some(step) = steps.get(outcomes.len()) {
             has_failed |= matches!(outcomes.last(), Some(Some(Err(_))));
@@ -278,7 +260,6 @@ impl<'a> Execution<'a> {
             }
             chain.decide_locking();
             self.look_ahead(&mut chain, "", &steps[outcomes.len() + 1..], later);
-            self.is_last = is_last_request && Some(outcomes.len() + chain.steps.len() - 1) == last;
             outcomes.extend(self.run(chain).await?.into_iter().map(Some));
             if let Some(Some(Err(_))) = outcomes.last() {
                 self.note_not_run(&steps[outcomes.len() - 1].stmt);
@@ -289,7 +270,7 @@ impl<'a> Execution<'a> {
 
     /// Runs a script until a statement fails.
     async fn sequence(&mut self, script: &Arc<str>, later: &[Request]) -> Attempted<Answer> {
-        let (mut from, is_last_request) = (0, self.is_last);
+        let mut from = 0;
         let mut has_committed = false;
         while let Some((first, end)) = next_part(script, from).await {
             let (start, rest, was_open) = (from, &script[from..], !self.is_autocommit());
@@ -308,7 +289,6 @@ impl<'a> Execution<'a> {
             {
                 from = end;
             }
-            self.is_last = is_last_request && from == script.len();
             if let Some(Err(problem)) = self.run(chain).await?.pop() {
                 self.note_text_not_run(rest);
                 // Other errors that invite a retry precede a part's first statement.
@@ -427,7 +407,6 @@ impl<'a> Execution<'a> {
             return Ok(vec![Err(Problem::stream_expired())]);
         };
         let (mut batch, memory) = chain.batch(self.request_bytes + self.result_bytes);
-        batch.leaves_marks = self.is_last;
         let was_open = session.in_transaction();
         let only_begins = !was_open && chain.only_begins();
         if only_begins {

@@ -78,7 +78,7 @@ impl Stateless {
             }
             None if self.steps[0].scope == Scope::Pragma => {
                 // As at the end of a stream, a setting that nothing has used is no error.
-                (batch.keeps_transaction, batch.leaves_marks) = (true, true);
+                batch.keeps_transaction = true;
             }
             None => {}
         }

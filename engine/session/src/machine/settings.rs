@@ -3,6 +3,7 @@
 //! It is derived from the SQL text, since leaders do not report settings.
 
 use ringlite_replica::rows::Value;
+use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::tokens::{tokens, unquoted};
 
 use ringlite_sql::settings::{Setting, Settings};
@@ -35,12 +36,12 @@ impl RecordedSettings {
         settings
     }
 
-    /// All of these statements have succeeded.
-    pub fn note_success(&mut self, sql: &str) {
+    /// All of these statements have succeeded. `was_open`: a transaction was open before them.
+    pub fn note_success(&mut self, sql: &str, was_open: bool) {
         if !mentions_pragma(sql) {
             return self.0.forget_transient();
         }
-        for statement in statements(sql) {
+        for statement in statements(sql, was_open) {
             match statement {
                 Parsed::Setting(setting) => self.0.set(setting),
                 Parsed::OtherPragma => {}
@@ -51,13 +52,13 @@ impl RecordedSettings {
 
     /// One of these statements has failed, and the session continues. If there is a probe, its row
     /// goes to `note_probed`.
-    pub fn note_failure(&mut self, sql: &str) -> Option<Probe> {
+    pub fn note_failure(&mut self, sql: &str, was_open: bool) -> Option<Probe> {
         let known = self.for_transaction();
         if !mentions_pragma(sql) {
             return None;
         }
         let (mut candidates, mut is_leading) = (Vec::new(), true);
-        for statement in statements(sql) {
+        for statement in statements(sql, was_open) {
             is_leading &= statement != Parsed::Other;
             // The probe cannot distinguish a default from the same value chosen by the session.
             if let Parsed::Setting(setting) = statement
@@ -102,10 +103,15 @@ fn mentions_pragma(sql: &str) -> bool {
 }
 
 /// The statements of a script. The body of a trigger counts as several, none of them a PRAGMA.
-fn statements(sql: &str) -> impl Iterator<Item = Parsed> {
+fn statements(sql: &str, was_open: bool) -> impl Iterator<Item = Parsed> {
     /// The longest assignment is `PRAGMA schema . name = = - value`.
     const TOKENS_MAX: usize = 8;
     let mut tokens = tokens(sql);
+    let mut nesting = if was_open {
+        Nesting::begun()
+    } else {
+        Nesting::default()
+    };
     std::iter::from_fn(move || {
         let mut start = vec![tokens.find(|token| *token != ";")?];
         for token in tokens.by_ref().take_while(|token| *token != ";") {
@@ -114,10 +120,16 @@ fn statements(sql: &str) -> impl Iterator<Item = Parsed> {
             }
         }
         Some(match start.split_first() {
-            Some((first, rest)) if first.eq_ignore_ascii_case("pragma") => {
-                assignment(rest).map_or(Parsed::OtherPragma, Parsed::Setting)
+            Some((first, rest)) if first.eq_ignore_ascii_case("pragma") => match assignment(rest) {
+                Some(setting) if nesting.is_open() => Parsed::Setting(setting.in_transaction()),
+                setting => setting.map_or(Parsed::OtherPragma, Parsed::Setting),
+            },
+            // The END of a trigger would count as a COMMIT.
+            Some((first, _)) if first.eq_ignore_ascii_case("end") => Parsed::Other,
+            _ => {
+                nesting.follow(&start.join(" "));
+                Parsed::Other
             }
-            _ => Parsed::Other,
         })
     })
 }
@@ -148,6 +160,29 @@ mod tests {
     const NAME: &str = "(main\\.)?(foreign_keys|\"RECURSIVE_triggers\"|\\[query_only\\])";
     const VALUE: &str = "on|OFF|'yes'|\"true\"|0|1|-1|\\+1|0x1|maybe";
 
+    #[test]
+    fn a_replay_applies_foreign_keys_to_drops_only_if_the_session_did() {
+        let (on, off) = ("PRAGMA foreign_keys = ON;", "PRAGMA foreign_keys = OFF;");
+        for (script, was_open, is_plain_on) in [
+            (on.to_owned(), false, true),
+            (on.to_owned(), true, false),
+            (format!("BEGIN; {on} COMMIT;"), false, false),
+            (format!("{on} BEGIN; {on} COMMIT;"), false, true),
+            (format!("{on} COMMIT; {on}"), true, true),
+            (format!("{on} {off} {on}"), false, false),
+        ] {
+            let mut recorded = RecordedSettings::default();
+            recorded.note_success(&script, was_open);
+            let replayed = String::from_iter(recorded.get().iter().map(Setting::statement));
+            assert_eq!(
+                replayed == "PRAGMA foreign_keys = 1",
+                is_plain_on,
+                "{script}"
+            );
+            assert_eq!(recorded.get().foreign_keys(), Some(true));
+        }
+    }
+
     proptest! {
         #[test]
         fn the_record_matches_sqlite(
@@ -162,9 +197,9 @@ mod tests {
             let connection = rusqlite::Connection::open_in_memory().unwrap();
             connection.execute_batch(&script).unwrap();
             let mut recorded = RecordedSettings::default();
-            recorded.note_success(&format!("{script} SELECT 'x; PRAGMA count_changes = 1'"));
+            recorded.note_success(&format!("{script} SELECT 'x; PRAGMA count_changes = 1'"), false);
             let is_setting = |parsed| matches!(parsed, Parsed::Setting(_));
-            prop_assert!(statements(&script).all(is_setting));
+            prop_assert!(statements(&script, false).all(is_setting));
             for setting in recorded.get().iter() {
                 let sql = format!("SELECT {}", setting.test());
                 let holds: bool = connection.query_row(&sql, [], |row| row.get(0)).unwrap();
@@ -175,8 +210,8 @@ mod tests {
         #[test]
         fn any_text_is_accepted(text in "(pragma|[ ;=(.'\"\\[ä+-]|query_only|1){0,12}") {
             let mut recorded = RecordedSettings::default();
-            recorded.note_success(&text);
-            recorded.note_failure(&text);
+            recorded.note_success(&text, false);
+            recorded.note_failure(&text, true);
         }
     }
 }

@@ -11,8 +11,8 @@ use ringlite_changes::configuration::Command;
 /// The state of a connection that application code is using.
 pub(crate) struct Exposure {
     foreign_keys: bool,
-    /// Whether the session would defer the foreign key actions of a DROP (`session/rebuild.rs`).
-    defers_drops: bool,
+    /// Whether the session would run a DROP with foreign keys off.
+    keeps_children: bool,
     /// Whether changes are captured. The session has to see each change of the schema then.
     captures: bool,
     /// The table whose DROP is being compiled.
@@ -20,11 +20,11 @@ pub(crate) struct Exposure {
 }
 
 impl Exposure {
-    pub(crate) fn new(connection: &Connection, defers_drops: bool, captures: bool) -> Self {
+    pub(crate) fn new(connection: &Connection, keeps_children: bool, captures: bool) -> Self {
         let foreign_keys = connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY);
         Self {
             foreign_keys: foreign_keys.unwrap_or(true),
-            defers_drops,
+            keeps_children,
             captures,
             dropping: None,
         }
@@ -62,7 +62,7 @@ impl Exposure {
             {
                 through_tx("changing tables or indexes while changes are captured")
             }
-            AuthAction::DropTable { table_name } if self.defers_drops => {
+            AuthAction::DropTable { table_name } if self.keeps_children => {
                 self.dropping = Some(table_name.to_owned());
                 Ok(())
             }

@@ -14,7 +14,6 @@ use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::reads_journal_mode;
 use rusqlite::ffi;
 
-use super::marks::{self, Marks};
 use super::recording::batch_reply;
 use super::script::Script;
 use super::statement_cache::Ready;
@@ -238,14 +237,6 @@ impl SqlSession {
     }
 
     fn end_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
-        if batch.leaves_marks {
-            match (self.leave_marks(), batch.progress.answers.last_mut()) {
-                (Err(Stop::Failed(error)), Some((last, _))) if !error.is_interrupt() => {
-                    *last = StatementResult::Failed(error);
-                }
-                (left, _) => left?,
-            }
-        }
         if batch.keeps_transaction {
             return Ok(());
         }
@@ -267,26 +258,6 @@ impl SqlSession {
         reserve(batch, bytes).map_err(|_| Error::OutcomeUnknown)?;
         batch.progress.answer_bytes += bytes;
         Ok(())
-    }
-
-    /// Updates the marks from the settings that no statement has followed.
-    fn leave_marks(&mut self) -> Result<(), Stop> {
-        let settings = self.session.configuration.take_trailing();
-        let marks = Marks::new(&self.connection, self.session.access.as_ref());
-        let writes = marks.writes_for(&settings)?;
-        if writes.is_empty() {
-            return Ok(());
-        }
-        let (counts, internal) = (self.connection.counts(), self.connection.internal().clone());
-        let written = marks::write(&internal, &writes, |sql| self.execute_internal(sql));
-        self.connection.set_counts(counts);
-        if written.is_err() {
-            self.abort()?;
-        }
-        if matches!(written, Err(Stop::NeedsWriteLock)) {
-            self.session.configuration.restore_trailing(settings);
-        }
-        written
     }
 
     /// Begins or ends the transaction.

@@ -14,7 +14,6 @@ use rusqlite::ffi;
 use super::configuration::Configuration;
 use super::connection::SessionConnection;
 use super::exposure::error_of;
-use super::rebuild::new_name;
 use super::savepoint::atomically;
 use crate::authorizer;
 use crate::capture::{Recorder, Table};
@@ -271,4 +270,11 @@ fn lacks_hook() -> Error {
         "the leader was built without change capture: build it with the Cargo feature `capture` or \
          with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_PREUPDATE_HOOK, or keep PRAGMA capture_changes OFF",
     )
+}
+
+/// The name that an ALTER TABLE gives its table, if it renames it.
+fn new_name(alter: &str) -> Option<String> {
+    let mut rest = tokens(alter).skip_while(|token| !token.eq_ignore_ascii_case("RENAME"));
+    rest.nth(1).filter(|word| word.eq_ignore_ascii_case("TO"))?;
+    rest.next().map(unquoted)
 }

@@ -3,15 +3,17 @@
 use std::sync::atomic::Ordering;
 
 use ringlite_replica::Error;
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::is_one_of;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
-use super::marks;
 use crate::authorizer;
 use crate::settings::{Setting, Settings};
 use crate::statement::{Control, Statement};
 use crate::subject::Subject;
+use crate::verb::Verb;
 
 /// Tracks the use of a session's settings. Their values are recorded by the authorizer, because
 /// SQLite applies a PRAGMA when it compiles it.
@@ -21,15 +23,11 @@ pub(super) struct Configuration {
     default_in_transaction: bool,
     /// The session's own settings at that time.
     at_begin: Settings,
-    /// Whether foreign keys have been off in the open transaction.
-    were_off_in_transaction: bool,
     /// The settings that have applied to a statement.
     used: Settings,
     /// The other settings that differ from their defaults.
     unused: Settings,
     has_unused: bool,
-    /// The settings that can leave or remove a mark, and that no other statement has followed.
-    trailing: Vec<Setting>,
 }
 
 impl Configuration {
@@ -49,13 +47,17 @@ impl Configuration {
     }
 
     /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
-    /// this also works within a transaction. Returns whether they are on by default only, or
-    /// by a PRAGMA that SQLite would have ignored for the rest of a transaction that had them off.
+    /// this also works within a transaction.
+    ///
+    /// Migration tools rebuild a table by copying, dropping and renaming, and rely on SQLite's
+    /// default, in which foreign keys are off. So they are off for a DROP or an ALTER
+    /// (`is_drop_or_alter`), unless the session has asked for them.
     pub(super) fn apply_foreign_keys(
         &mut self,
         connection: &SessionConnection,
-    ) -> Result<bool, Error> {
-        self.ignore_pinned_pragma(connection);
+        is_drop_or_alter: bool,
+    ) -> Result<(), Error> {
+        self.follow_pragma_in_transaction(connection);
         let chosen = authorizer::foreign_keys(connection.sqlite());
         if !connection.in_transaction() {
             self.at_begin = authorizer::settings(connection.sqlite());
@@ -63,24 +65,26 @@ impl Configuration {
                 self.at_begin.set(Setting::defer_foreign_keys(true));
             }
             self.default_in_transaction = connection.environment().foreign_keys.get();
-            self.were_off_in_transaction = false;
         }
-        let is_on = chosen.unwrap_or(self.default_in_transaction);
-        connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
-        self.were_off_in_transaction |= !is_on;
-        Ok(is_on && (chosen.is_none() || self.were_off_in_transaction))
+        let is_on = chosen.unwrap_or(self.default_in_transaction)
+            && (!is_drop_or_alter || enforces_drops(connection));
+        connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)
     }
 
-    /// Undoes a `PRAGMA foreign_keys` within a transaction, if the application expects that.
-    fn ignore_pinned_pragma(&self, connection: &SessionConnection) {
-        let is_pinned = connection
-            .environment()
-            .pins_foreign_keys
-            .load(Ordering::Relaxed);
-        if is_pinned && connection.in_transaction() {
-            let settings = authorizer::settings(connection.sqlite());
-            let settings = settings.with_foreign_keys(self.at_begin.foreign_keys());
-            authorizer::set_settings(connection.sqlite(), settings);
+    /// The authorizer has recorded a `PRAGMA foreign_keys` as if no transaction were open.
+    fn follow_pragma_in_transaction(&self, connection: &SessionConnection) {
+        if !connection.in_transaction() {
+            return;
+        }
+        let current = authorizer::settings(connection.sqlite());
+        let mut corrected = current.with_foreign_keys_of(&self.at_begin);
+        if !behaves_as_sqlite(connection) {
+            current
+                .iter()
+                .for_each(|it| corrected.set(it.in_transaction()));
+        }
+        if corrected != current {
+            authorizer::set_settings(connection.sqlite(), corrected);
         }
     }
 
@@ -95,12 +99,8 @@ impl Configuration {
     ) -> Result<(), Error> {
         match statement.subject() {
             Some(Subject::Setting(setting)) => {
-                self.ignore_pinned_pragma(connection);
+                self.follow_pragma_in_transaction(connection);
                 check_encoding(connection, *setting)?;
-                if marks::concerns(*setting) {
-                    self.trailing.retain(|at| at.name() != setting.name());
-                    self.trailing.push(*setting);
-                }
                 self.unused.unset(*setting);
                 if !setting.is_hint() && !setting.is_initial(self.default_in_transaction) {
                     self.unused.set(*setting);
@@ -108,10 +108,7 @@ impl Configuration {
                 }
             }
             Some(Subject::OtherPragma) => {}
-            _ => {
-                self.trailing.clear();
-                self.note_use();
-            }
+            _ => self.note_use(),
         }
         Ok(())
     }
@@ -124,20 +121,9 @@ impl Configuration {
         }
     }
 
-    /// Takes the settings that no statement has followed, and that can leave or remove a mark.
-    pub(super) fn take_trailing(&mut self) -> Vec<Setting> {
-        std::mem::take(&mut self.trailing)
-    }
-
-    /// Puts them back, for a run that is retried with the write lock.
-    pub(super) fn restore_trailing(&mut self, settings: Vec<Setting>) {
-        self.trailing = settings;
-    }
-
     /// Forgets which settings the statements so far have used.
     pub(super) fn forget_use(&mut self) {
         (self.used, self.unused) = (Settings::NONE, Settings::NONE);
-        self.trailing.clear();
     }
 
     /// A setting that was changed, and with which no statement has run. The caller presumably
@@ -159,6 +145,46 @@ impl Configuration {
                       `Database::execute` for all later transactions";
         unused.map_or(Ok(()), |setting| Err(has_no_effect(setting, advice)))
     }
+}
+
+/// Whether the application expects the foreign keys of plain SQLite, as with dqlite.
+fn behaves_as_sqlite(connection: &SessionConnection) -> bool {
+    (connection.environment().pins_foreign_keys).load(Ordering::Relaxed)
+}
+
+/// Whether foreign keys, if they are on, also apply to DROP and ALTER TABLE.
+pub(super) fn enforces_drops(connection: &SessionConnection) -> bool {
+    behaves_as_sqlite(connection) || authorizer::settings(connection.sqlite()).enforces_drops()
+}
+
+/// Whether it is a DROP TABLE or an ALTER TABLE.
+pub(super) fn is_drop_or_alter(statement: &Statement) -> bool {
+    // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
+    matches!(
+        statement.subject(),
+        Some(Subject::DropTable(_) | Subject::AlterTable(_))
+    ) || statement.verb() == Verb::Vacuum && statement.text().is_some_and(|text| is_drop(&text))
+}
+
+/// Compiles the first statement of a text, as [`Statement::prepare`] does.
+///
+/// With foreign keys on, a DROP does not compile if a child has another parent that is missing in
+/// the middle of a rebuild. If they apply to it, it fails again when it starts.
+pub(super) fn compile(
+    connection: &SessionConnection,
+    sql: &str,
+) -> Result<(Option<Statement>, usize), Error> {
+    match Statement::prepare(connection.sqlite(), sql) {
+        Err(error) if error.code() == ffi::SQLITE_ERROR && is_drop(sql) => {
+            connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+            Statement::prepare(connection.sqlite(), sql)
+        }
+        compiled => compiled,
+    }
+}
+
+fn is_drop(sql: &str) -> bool {
+    is_one_of(first_keyword(sql), &["DROP"])
 }
 
 /// The error for an unused setting. The advice begins with the scope of the setting.

@@ -35,15 +35,14 @@ pub(super) enum Control {
     Sentinel,
 }
 
-/// The text of each [`Control`]. SQLite's own tables and those of a rebuild are not a client's.
+/// The text of each [`Control`]. SQLite's own tables are not a client's.
 const CONTROLS: [&str; 7] = [
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
     "SAVEPOINT ringlite_flush",
     "RELEASE ringlite_flush",
-    "SELECT name FROM temp.sqlite_schema \
-        WHERE name NOT GLOB 'sqlite_*' AND tbl_name NOT GLOB 'ringlite_dropped_*'",
+    "SELECT name FROM temp.sqlite_schema WHERE name NOT GLOB 'sqlite_*'",
     "SELECT 1",
 ];
 

@@ -13,7 +13,7 @@ use ringlite_replica::{
 };
 use rusqlite::{Connection, ffi};
 
-use super::exposure::{self, TableNames};
+use super::exposure;
 use super::script::Script;
 use super::statement_cache::{Home, Ready};
 use super::{SqlSession, Stop};
@@ -150,7 +150,7 @@ impl SqlSession {
     /// Begins or ends a read transaction, without the session's bookkeeping.
     pub(crate) fn hold_snapshot(&mut self, begins: bool) -> Result<(), Error> {
         if begins {
-            (self.session.configuration).apply_foreign_keys(&self.connection)?;
+            (self.session.configuration).apply_foreign_keys(&self.connection, false)?;
         }
         self.connection.hold_snapshot(begins)
     }
@@ -220,7 +220,7 @@ impl SqlSession {
         work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> std::thread::Result<Result<T, Error>> {
         self.begin_statement(limits);
-        let (exposure, tables) = match self.prepare_exposure() {
+        let exposure = match self.prepare_exposure() {
             Ok(prepared) => prepared,
             Err(error) => return Ok(Err(error)),
         };
@@ -238,8 +238,7 @@ impl SqlSession {
         let settled = match exposed.has_rolled_back {
             // A SAVEPOINT may have begun another transaction since.
             true => self.abort().and(Err(Error::rolled_back_earlier())),
-            false => (tables.renamed_since(&self.connection))
-                .map(|renamed| self.rebuilds.note_altered(renamed)),
+            false => Ok(()),
         };
         let result = exposed
             .result?
@@ -247,24 +246,16 @@ impl SqlSession {
         Ok(result.and_then(|value| settled.map(|()| value)))
     }
 
-    /// Also returns the current table names, if a later DROP has to know about renames.
-    fn prepare_exposure(&mut self) -> Result<(Exposure, TableNames), Error> {
+    fn prepare_exposure(&mut self) -> Result<Exposure, Error> {
         self.refresh_schemas();
         let connection = &self.connection;
-        let defers_drops = self.session.configuration.apply_foreign_keys(connection)?
-            && connection.has_write_lock();
-        let tables = match defers_drops {
-            true => TableNames::read(connection)?,
-            false => TableNames::default(),
-        };
+        (self.session.configuration).apply_foreign_keys(connection, false)?;
+        let keeps_children = !super::configuration::enforces_drops(connection);
         let captures = self.capture.before_exposure(connection)?;
         if connection.has_write_lock() {
             connection.use_own_changes()?;
         }
-        Ok((
-            Exposure::new(connection.sqlite(), defers_drops, captures),
-            tables,
-        ))
+        Ok(Exposure::new(connection.sqlite(), keeps_children, captures))
     }
 
     fn begin_statement(&mut self, limits: &RunLimits) {

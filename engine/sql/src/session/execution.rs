@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use ringlite_syntax::normalise::normalise;
 use ringlite_replica::{
     BusyReason, Error,
     request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
     rows::Value,
 };
+use ringlite_syntax::normalise::normalise;
 use rusqlite::ffi;
 
 use super::cursor::Cursor;
@@ -67,7 +67,7 @@ impl SqlSession {
         if let Some(ready) = self.statements.take(origin, text, from) {
             return Ok(Some(ready));
         }
-        let compiled = (self.rebuilds).compile(&self.connection, script.for_sqlite(from));
+        let compiled = super::configuration::compile(&self.connection, script.for_sqlite(from));
         let (statement, length) = compiled.inspect_err(|_| self.reads.note_compile_error())?;
         Ok(statement.map(|it| self.statements.adopt(origin, text, (it, length), from)))
     }
@@ -221,17 +221,6 @@ impl SqlSession {
         };
         self.put_back(ready.statement, ready.home);
         result
-    }
-
-    /// Runs an internal statement to its end. Unlike one that runs directly on the connection, it
-    /// can take the write lock and commit.
-    pub(super) fn execute_internal(&mut self, sql: &str) -> Result<(), Stop> {
-        let mut statement = self.connection.internal().prepare(sql)?;
-        let mut step = self.start(&mut statement, &[])?;
-        while step == Step::Row {
-            step = self.connection.step(&mut statement)?;
-        }
-        Ok(())
     }
 
     /// SQLite returns a row without columns for each page that `PRAGMA incremental_vacuum` frees.

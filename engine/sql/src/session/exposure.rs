@@ -4,7 +4,6 @@
 //! the commit hook rejects every commit, and the connection is discarded after the transaction.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -14,7 +13,6 @@ use rusqlite::{Connection, ffi};
 use super::connection::SessionConnection;
 use crate::authorizer::{self, Denial, Exposure};
 use crate::depth;
-use crate::subject::TableName;
 
 /// The outcome of application code.
 pub(super) struct Exposed<T> {
@@ -40,37 +38,6 @@ pub(super) fn run<T>(
     Exposed {
         result: result.map(|result| result.map_err(|error| error_of(&error, denial))),
         has_rolled_back,
-    }
-}
-
-/// The names of the main database's tables, by their rowid in `sqlite_schema`.
-#[derive(Default)]
-pub(super) struct TableNames(BTreeMap<i64, String>);
-
-impl TableNames {
-    pub(super) fn read(connection: &SessionConnection) -> Result<Self, Error> {
-        let select = "SELECT rowid, name FROM main.sqlite_schema WHERE type = 'table'";
-        let entry = |row: Vec<String>| Some((row[0].parse().ok()?, row[1].clone()));
-        let rows = connection.internal().texts(select)?;
-        Ok(Self(rows.into_iter().filter_map(entry).collect()))
-    }
-
-    /// The former names and the rowids of the tables that have been renamed.
-    pub(super) fn renamed_since(
-        &self,
-        connection: &SessionConnection,
-    ) -> Result<Vec<(TableName, i64)>, Error> {
-        let mut renamed = Vec::new();
-        if self.0.is_empty() {
-            return Ok(renamed);
-        }
-        for (rowid, name) in Self::read(connection)?.0 {
-            if let Some(former) = self.0.get(&rowid).filter(|former| **former != name) {
-                let (schema, name) = ("main".to_owned(), former.clone());
-                renamed.push((TableName { schema, name }, rowid));
-            }
-        }
-        Ok(renamed)
     }
 }
 

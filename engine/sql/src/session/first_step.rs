@@ -8,10 +8,9 @@ use rusqlite::ffi;
 
 use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
-use super::marks::Marks;
 use super::statistics::Statistics;
 use super::{
-    Session, SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild,
+    Session, SqlSession, Stop, adoption, attached, auto_vacuum, configuration, read_validation,
     statistics,
 };
 use crate::access::Access;
@@ -114,10 +113,8 @@ impl SqlSession {
         parameters: &[Value],
     ) -> Result<Option<Step>, Stop> {
         self.recording.note_statement(statement);
-        let defers_drops = self
-            .session
-            .configuration
-            .apply_foreign_keys(&self.connection)?;
+        let is_drop_or_alter = configuration::is_drop_or_alter(statement);
+        (self.session.configuration).apply_foreign_keys(&self.connection, is_drop_or_alter)?;
         self.admit(statement)?;
         if statement.special().is_some() {
             if self.in_transaction() {
@@ -135,16 +132,6 @@ impl SqlSession {
         // A savepoint reads nothing, and its snapshots could only make a later write conflict.
         let is_savepoint = matches!(statement.control(), Some(Control::Savepoint));
         let takes_snapshots = !is_savepoint && attached::take_snapshots(connection)?;
-        let was_open = connection.in_transaction();
-        let context = rebuild::Context {
-            connection,
-            configuration: &mut self.session.configuration,
-            permissions: &mut self.session.permissions,
-            marks: Marks::new(connection, self.session.access.as_ref()),
-        };
-        let parent = self
-            .rebuilds
-            .before_step(context, statement, defers_drops)?;
         if !binds_first {
             statement.bind(parameters)?;
         }
@@ -162,8 +149,6 @@ impl SqlSession {
         if stepped.is_err() && !statement.is_readonly() && !statement.is_write_of_rows() {
             connection.forget_failed_schema_change();
         }
-        self.rebuilds
-            .after_step(connection, statement, parent, was_open, stepped.is_ok());
         // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.
         let is_recompiled = statement.recompilations() > recompilations && !self.in_transaction();
         if self.must_restart(statement, &stepped, takes_snapshots && is_recompiled)? {

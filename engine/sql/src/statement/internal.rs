@@ -80,8 +80,3 @@ impl Queries for InternalStatements {
         Ok(())
     }
 }
-
-/// A string as an SQL literal.
-pub(crate) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}

@@ -25,39 +25,9 @@ const EXPIRY: Duration = Duration::from_secs(10);
 /// A lock that a leader change left behind would pass its PRAGMAs on to a much later run.
 const RELEASE_ATTEMPTS: usize = 3;
 
-/// What the last `PRAGMA foreign_keys` of a run, even within a transaction, means for rebuilds.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum ChildRows {
-    /// There was none, or an `ON` has only ended an `OFF`. The connection's setting decides.
-    #[default]
-    Undecided,
-    Keep,
-    Cascade,
-}
-
-impl ChildRows {
-    /// After a PRAGMA that has switched foreign keys on or off.
-    pub(super) fn after(self, are_on: bool) -> Self {
-        match (self, are_on) {
-            (_, false) => Self::Keep,
-            (Self::Keep, true) => Self::Undecided,
-            (_, true) => Self::Cascade,
-        }
-    }
-
-    fn label(self) -> &'static str {
-        match self {
-            Self::Undecided => "",
-            Self::Keep => "keeps children",
-            Self::Cascade => "cascades",
-        }
-    }
-}
-
 /// What the steps of a run leave to later ones. The view has it too, for a run that takes over.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Carried {
-    pub(super) child_rows: ChildRows,
     pub(super) settings: Settings,
     /// The [fingerprint](super::history::History::fingerprint) after the last of those steps.
     pub(super) history: u32,
@@ -67,7 +37,7 @@ const HISTORY: &str = "history ";
 
 impl Carried {
     pub(super) fn is_empty(self) -> bool {
-        self.child_rows == ChildRows::Undecided && self.settings == Settings::NONE
+        self.settings == Settings::NONE
     }
 
     fn to_comment(self) -> String {
@@ -75,22 +45,18 @@ impl Carried {
             .settings
             .iter()
             .map(|setting| setting.statement() + ";");
-        let child_rows = self.child_rows.label();
         let (pragmas, history) = (String::from_iter(pragmas), self.history);
-        format!("/* {pragmas} {child_rows} {HISTORY}{history} */")
+        format!("/* {pragmas} {HISTORY}{history} */")
     }
 
     fn of_view(text: &str) -> Self {
         let mut recorded = RecordedSettings::default();
-        recorded.note_success(text.split("/*").nth(1).unwrap_or_default());
+        recorded.note_success(text.split("/*").nth(1).unwrap_or_default(), false);
         let history = text
             .split_once(HISTORY)
             .and_then(|(_, rest)| rest.split_once(' '));
         Self {
             history: history.map_or(0, |(number, _)| number.parse().unwrap_or_default()),
-            child_rows: ([ChildRows::Keep, ChildRows::Cascade].into_iter())
-                .find(|choice| text.contains(choice.label()))
-                .unwrap_or_default(),
             settings: *recorded.get(),
         }
     }

@@ -1,9 +1,7 @@
 //! Undoes the PRAGMAs of migrations.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use ringlite_replica::rows::Value;
-use ringlite_sql::settings::Settings;
+use ringlite_sql::settings::{Setting, Settings};
 use sqlx_core::Error;
 
 use crate::session::Session;
@@ -13,18 +11,14 @@ use crate::session::Session;
 pub(super) struct SavedSettings {
     chosen: Settings,
     /// Whether they were enforced, by choice or by default.
-    pub(super) has_foreign_keys: bool,
+    has_foreign_keys: bool,
 }
 
 impl SavedSettings {
     pub(super) async fn of(session: &Session) -> Result<Self, Error> {
-        let (mut chosen, has_foreign_keys) = (session.settings(), has_foreign_keys(session).await?);
-        if has_foreign_keys && session.imitates_default.load(Relaxed) {
-            chosen = chosen.with_foreign_keys(None);
-        }
         Ok(Self {
-            chosen,
-            has_foreign_keys,
+            chosen: session.settings(),
+            has_foreign_keys: has_foreign_keys(session).await?,
         })
     }
 
@@ -33,11 +27,13 @@ impl SavedSettings {
         Self { chosen, ..self }
     }
 
-    /// The same with this choice about foreign keys. Switching them back on restores the default,
-    /// with which a later rebuild keeps its child rows.
-    pub(super) fn then_with_foreign_keys(self, chosen: Settings, choice: Option<bool>) -> Self {
-        let choice = choice.filter(|are_on| *are_on != self.has_foreign_keys);
-        self.then(chosen.with_foreign_keys(choice.or(self.chosen.foreign_keys())))
+    /// The same with this choice about foreign keys.
+    pub(super) fn then_with_foreign_keys(self, mut chosen: Settings, choice: Option<bool>) -> Self {
+        let are_on = choice.unwrap_or(self.has_foreign_keys);
+        if chosen.foreign_keys() == Some(!are_on) {
+            chosen.set(Setting::foreign_keys(are_on));
+        }
+        self.then(chosen)
     }
 
     /// Those that differ from earlier ones.
@@ -49,13 +45,6 @@ impl SavedSettings {
             }
         }
         changed
-    }
-
-    /// Whether foreign keys were on only by default, and the session has now switched them on.
-    pub(super) fn has_lost_default(self, session: &Session) -> bool {
-        self.has_foreign_keys
-            && self.chosen.foreign_keys().is_none()
-            && session.settings().foreign_keys() == Some(true)
     }
 
     pub(super) async fn restore(self, session: &Session) -> Result<(), Error> {
@@ -73,12 +62,8 @@ impl SavedSettings {
         }
         if current.foreign_keys() != self.chosen.foreign_keys() {
             let are_on = self.chosen.foreign_keys().unwrap_or(self.has_foreign_keys);
-            let is_default = self.chosen.foreign_keys().is_none();
             session
-                .imitates_default
-                .store(are_on && is_default, Relaxed);
-            session
-                .rows(&format!("PRAGMA foreign_keys = {are_on}"))
+                .rows(&Setting::foreign_keys(are_on).statement())
                 .await?;
         }
         Ok(())

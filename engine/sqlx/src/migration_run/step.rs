@@ -4,10 +4,7 @@
 use std::time::Instant;
 
 use ringlite_replica::request::{RowLimit, Source, Work};
-use ringlite_replica::rows::Value;
-use ringlite_session::{Rebuilds, StepTransaction};
 use ringlite_sql::settings::{Setting, Settings};
-use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
 };
@@ -16,16 +13,13 @@ use sqlx_core::Error;
 use sqlx_core::migrate::{MigrateError, Migration};
 
 use super::history::{History, State};
-use super::lock::{Carried, ChildRows, Lock};
+use super::lock::{Carried, Lock};
 use super::settings::SavedSettings;
 use super::waiting::{Waiting, aborted};
-use crate::error::{RingliteError, database_error};
 use crate::plan::{self, Plan, StepKind};
 use crate::session::Session;
 
 const SAVEPOINT: &str = "_sqlx_migration";
-/// A rebuild keeps its child rows if foreign keys were off earlier in its transaction.
-const ON_BUT_KEEPING_CHILD_ROWS: &str = "PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON";
 /// The PRAGMAs whose values are stored in the database.
 const STORED: [&str; 4] = [
     "user_version",
@@ -49,7 +43,6 @@ pub(crate) enum Action {
 struct Progress {
     statements: usize,
     settings: Settings,
-    child_rows: ChildRows,
 }
 
 pub(super) struct Step<'a> {
@@ -61,15 +54,13 @@ pub(super) struct Step<'a> {
     migration: &'a Migration,
     action: Action,
     plan: Plan,
-    rebuilds: Rebuilds,
     /// Whether it may commit before its end, and so needs a claim.
     has_parts: bool,
     /// Whether it is known to have its claim, at least in the open transaction.
     is_claimed: bool,
     committed: Progress,
-    /// The last choice outside a transaction. No other reaches later steps, except their rebuilds.
+    /// The last choice outside a transaction. No other reaches later steps.
     foreign_keys: Option<bool>,
-    child_rows: ChildRows,
     started: Instant,
 }
 
@@ -102,7 +93,6 @@ impl<'a> Step<'a> {
             original,
             migration,
             action,
-            rebuilds: Rebuilds::new(plan.iter().map(|statement| &*statement.sql)),
             plan,
             has_parts: commits || migration.no_tx,
             is_claimed: false,
@@ -110,7 +100,6 @@ impl<'a> Step<'a> {
                 settings,
                 ..Progress::default()
             },
-            child_rows: ChildRows::Undecided,
             foreign_keys: settings.foreign_keys(),
             started: Instant::now(),
         })
@@ -118,7 +107,6 @@ impl<'a> Step<'a> {
 
     /// Fails with `Dirty` if another service has claimed it. It leaves no transaction open.
     pub(super) async fn run(mut self) -> Result<(), MigrateError> {
-        self.committed.child_rows = self.lock.carried().child_rows;
         loop {
             let result = self.attempt().await;
             if let Err(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) =
@@ -151,7 +139,7 @@ impl<'a> Step<'a> {
 
     /// Runs the statements that have not committed. Returns false if another service has done so.
     async fn attempt(&mut self) -> Result<bool, MigrateError> {
-        (self.is_claimed, self.child_rows) = (false, self.committed.child_rows);
+        self.is_claimed = false;
         self.original
             .then(self.committed.settings)
             .restore(self.session)
@@ -173,7 +161,6 @@ impl<'a> Step<'a> {
                 self.committed = Progress {
                     statements: place + 1,
                     settings: self.session.settings(),
-                    child_rows: self.child_rows,
                 };
             }
         }
@@ -186,7 +173,6 @@ impl<'a> Step<'a> {
             _ => self.history.record(self.migration, nanoseconds).await?,
         }
         let carried = Carried {
-            child_rows: self.child_rows,
             settings: self.lasting_settings().changed_since(self.original),
             history: self
                 .history
@@ -219,9 +205,7 @@ impl<'a> Step<'a> {
             }
         }
         let failed = |error| MigrateError::ExecuteMigration(error, version);
-        self.execute_with_child_rows(place, is_wrapped)
-            .await
-            .map_err(failed)?;
+        self.execute(statement).await.map_err(failed)?;
         if is_pragma(&statement.sql, &["foreign_keys"]) && is_pragma(&statement.sql, &["=", "("]) {
             self.follow_foreign_keys(was_outside).await?;
         }
@@ -244,39 +228,29 @@ impl<'a> Step<'a> {
 
     /// Follows a statement that has set `PRAGMA foreign_keys`.
     async fn follow_foreign_keys(&mut self, was_outside: bool) -> Result<(), Error> {
-        let choice = self.session.settings().foreign_keys();
-        self.child_rows = self.child_rows.after(choice != Some(false));
         if was_outside {
-            self.foreign_keys = choice;
+            self.foreign_keys = self.session.settings().foreign_keys();
         } else if self.foreign_keys == Some(false) {
             // SQLite would leave them off, so the step does not expect deletions to cascade.
             self.session.execute("PRAGMA foreign_keys = OFF").await?;
-        } else if self.child_rows == ChildRows::Undecided {
-            // The OFF that it ends may belong to an earlier transaction.
-            self.session.execute(ON_BUT_KEEPING_CHILD_ROWS).await?;
         }
         Ok(())
     }
 
-    /// Executes a statement so that a rebuild keeps its child rows.
-    async fn execute_with_child_rows(&self, place: usize, is_wrapped: bool) -> Result<(), Error> {
-        let mut keeps_children = self.child_rows == ChildRows::Keep;
-        if let Some(table) = self.rebuilds.dropped_table(place).filter(|_| is_wrapped) {
-            // Outside a transaction, the node recognises a rebuild by drizzle-kit's copy.
-            let find = format!("PRAGMA table_info({})", quoted(&format!("__new_{table}")));
-            keeps_children |= !self.session.rows(&find).await?.is_empty();
-        }
-        let current = CurrentStatement {
-            session: self.session,
-            waiting: self.waiting,
-            statement: &self.plan[place],
+    async fn execute(&self, statement: &plan::Step) -> Result<(), Error> {
+        self.waiting.check()?;
+        let parameters = statement.bind(&mut Vec::new(), false)?;
+        let mut work = Work::Query {
+            source: Source::text(&*statement.sql, parameters),
+            limit: DISCARDED_ROWS,
         };
-        self.rebuilds.run(&current, place, keeps_children).await
-    }
-
-    /// Whether foreign keys would be on in SQLite, which ignores the choices within a transaction.
-    fn expects_cascades(&self) -> bool {
-        self.foreign_keys.unwrap_or(self.original.has_foreign_keys)
+        loop {
+            let reply = self.waiting.interruptible(self.session.run(work)).await?;
+            if reply.into_rows().complete {
+                return Ok(());
+            }
+            work = Work::Continue;
+        }
     }
 
     /// Whether it is still to be done. A step in the caller's transaction runs without the lock.
@@ -322,11 +296,6 @@ impl<'a> Step<'a> {
 
     /// Prepares a transaction that has just begun, and applies the `suspended` setting again.
     async fn enter(&mut self, suspended: Option<Setting>) -> Result<(), Error> {
-        if self.child_rows == ChildRows::Cascade && self.expects_cascades() {
-            self.session.execute("PRAGMA foreign_keys = ON").await?;
-        } else if self.original.has_lost_default(self.session) {
-            self.session.execute(ON_BUT_KEEPING_CHILD_ROWS).await?;
-        }
         self.lock.fence().await?;
         match suspended {
             Some(setting) => self.session.execute(&setting.statement()).await,
@@ -348,45 +317,6 @@ impl<'a> Step<'a> {
             true => drop(self.session.execute(&undo).await),
             false => self.session.abort().await,
         }
-    }
-}
-
-struct CurrentStatement<'a> {
-    session: &'a Session,
-    waiting: &'a Waiting,
-    statement: &'a plan::Step,
-}
-
-impl StepTransaction for CurrentStatement<'_> {
-    type Error = Error;
-
-    async fn run_statement(&self) -> Result<(), Error> {
-        self.waiting.check()?;
-        let parameters = self.statement.bind(&mut Vec::new(), false)?;
-        let mut work = Work::Query {
-            source: Source::text(&*self.statement.sql, parameters),
-            limit: DISCARDED_ROWS,
-        };
-        loop {
-            let reply = self.waiting.interruptible(self.session.run(work)).await?;
-            if reply.into_rows().complete {
-                return Ok(());
-            }
-            work = Work::Continue;
-        }
-    }
-
-    async fn values(&self, sql: &str, parameters: Vec<Value>) -> Result<Vec<Value>, Error> {
-        let reply = self.session.run(Work::query(sql, parameters)).await?;
-        Ok(reply.into_rows().rows.concat())
-    }
-
-    fn cause(error: &Error) -> Option<&ringlite_replica::Error> {
-        RingliteError::of(error).map(RingliteError::inner)
-    }
-
-    fn error(cause: ringlite_replica::Error) -> Error {
-        database_error(cause)
     }
 }
 

@@ -68,10 +68,6 @@ fn run(address: &str, statements: &[&str]) {
     }
 }
 
-fn error_of(address: &str, sql: &str) -> String {
-    send(address, Form::Execute, sql).unwrap_err()
-}
-
 #[test]
 fn a_rebuild_in_separate_streams_keeps_its_rows_on_any_node_and_after_a_failover() {
     let (_directory, mut nodes) = three_nodes();
@@ -95,103 +91,14 @@ fn a_rebuild_in_separate_streams_keeps_its_rows_on_any_node_and_after_a_failover
     nodes.kill(leader);
     run(&follower, &[CREATE, FILL, DROP, RENAME, ON]);
     assert_eq!(books(&follower), 2);
-    run(&follower, &[DROP]);
-    assert_eq!(books(&follower), 0);
-}
-
-#[test]
-fn a_mark_affects_only_schema_changes_and_is_neither_dumped_nor_captured() {
-    let (_directory, _nodes, address) = one_node();
-    family(&address, "CASCADE");
-    run(&address, &["PRAGMA capture_changes = '*'", OFF]);
-    let captured = || values(&address, "SELECT count(*) FROM _ringlite_changes");
-    let before = captured();
-    run(&address, &[ON, OFF]);
-    assert_eq!(captured(), before);
-    let dump = ask(&address, "GET", "/db/backup?fmt=sql", "");
-    assert!(dump.text().contains("book") && !dump.text().contains("ringlite"));
-    run(
-        &address,
-        &["PRAGMA capture_changes = OFF", "VACUUM", "ANALYZE"],
-    );
-    assert!(error_of(&address, "INSERT INTO book VALUES (7)").contains("FOREIGN KEY"));
-    // Also within a transaction, and without a replacement.
-    let script = format!("BEGIN; {DROP}; COMMIT");
-    assert_eq!(send(&address, Form::Sequence, &script), Ok(()));
-    assert_eq!(books(&address), 2);
-    family(&address, "CASCADE");
-    run(&address, &["DELETE FROM author"]);
-    assert_eq!(books(&address), 0);
-    // A session's own choice comes first.
-    family(&address, "CASCADE");
-    results(&address, "/db/execute", &json!([ON, DROP]));
-    assert_eq!(books(&address), 0);
-}
-
-#[test]
-fn a_setting_that_its_request_has_used_leaves_no_mark() {
-    let (_directory, _nodes, address) = one_node();
-    family(&address, "CASCADE");
-    let script = format!("{OFF} INSERT INTO book VALUES (7)");
-    assert_eq!(send(&address, Form::Sequence, &script), Ok(()));
-    run(&address, &[DROP]);
-    assert_eq!(books(&address), 1);
-}
-
-#[test]
-fn with_an_old_mark_a_drop_that_would_change_child_rows_fails() {
-    let (_directory, _nodes, address) = one_node();
-    family(&address, "CASCADE");
-    // The wall clock has advanced or gone back, or was set back by the time that has passed.
-    for change in [
-        "time = time - 3600000",
-        "time = time + 7200000",
-        "period_time = period_time - 3600000",
-    ] {
-        let update = format!("UPDATE sqlite_state_ringlite SET {change}");
-        run(&address, &[OFF, &update]);
-        assert!(error_of(&address, DROP).contains("never switched back"));
-        let committed = send(&address, Form::Sequence, &format!("BEGIN; {DROP}; COMMIT"));
-        assert!(committed.unwrap_err().contains("never switched back"));
-        assert_eq!(books(&address), 2, "{change}");
-    }
-    run(&address, &["CREATE TABLE other (a)", "DROP TABLE other"]);
-    run(&address, &[OFF, DROP]);
-    assert_eq!(books(&address), 2);
-}
-
-#[test]
-fn a_rebuild_that_renames_first_keeps_its_foreign_keys() {
-    let (_directory, _nodes, address) = one_node();
-    family(&address, "CASCADE");
-    let steps = [
-        OFF,
-        "PRAGMA legacy_alter_table = ON",
-        "ALTER TABLE author RENAME TO old",
-        "CREATE TABLE author (id INTEGER PRIMARY KEY, name TEXT NOT NULL)",
-        "INSERT INTO author SELECT * FROM old",
-        "DROP TABLE old",
-        "PRAGMA legacy_alter_table = OFF",
-        ON,
-        "INSERT INTO book VALUES (1)",
-        "ALTER TABLE author RENAME TO writer",
-        "INSERT INTO book VALUES (1)",
-    ];
-    run(&address, &steps);
-    assert_eq!(books(&address), 4);
-    assert_eq!(tables(&address), json!([["book"], ["writer"]]));
 }
 
 /// drizzle-kit generates the PRAGMAs only around the first table of a migration.
 #[test]
-fn the_copies_of_drizzle_need_no_pragma() {
+fn a_rebuild_keeps_its_rows_after_its_stream_has_switched_foreign_keys_on_again() {
     let (_directory, _nodes, address) = one_node();
     family(&address, "CASCADE");
-    for sql in [CREATE, FILL, DROP, RENAME] {
-        run(&address, &[&sql.replace("copy", "__new_author")]);
-    }
     let script = [OFF, ON, CREATE, FILL, DROP, RENAME].join(";");
-    let script = script.replace("copy", "__new_author");
     assert_eq!(send(&address, Form::Sequence, &script), Ok(()));
     assert_eq!(books(&address), 2);
 }
@@ -207,12 +114,32 @@ fn a_rebuild_keeps_its_rows_if_its_transaction_has_switched_foreign_keys_on_agai
 }
 
 #[test]
-fn without_a_mark_a_drop_cascades_as_in_sqlite() {
+fn a_request_that_switches_foreign_keys_on_gets_the_cascade() {
     let (_directory, _nodes, address) = one_node();
-    let request = |sql: &str| results(&address, "/db/execute", &json!([sql]))[0]["error"].clone();
     family(&address, "CASCADE");
-    // rqlite's API rejects the lone PRAGMA instead of leaving a mark.
-    assert!(request(OFF).to_string().contains("has no effect here"));
-    run(&address, &[CREATE, FILL, DROP]);
+    results(&address, "/db/execute", &json!([ON, DROP]));
     assert_eq!(books(&address), 0);
+}
+
+/// Version 0.4.0 has stored a PRAGMA of an unfinished rebuild in this table.
+#[test]
+fn a_database_with_a_rebuild_mark_opens() {
+    let (directory, nodes, address) = one_node();
+    let path = directory.path().join("marked.db");
+    let marked = "PRAGMA writable_schema = ON;
+        CREATE TABLE sqlite_state_ringlite (user TEXT, pragma TEXT, time INTEGER, period INTEGER,
+            period_time INTEGER, PRIMARY KEY (user, pragma)) WITHOUT ROWID;
+        INSERT INTO sqlite_state_ringlite VALUES ('', 'foreign_keys', 1, 1, 1)";
+    rusqlite::Connection::open(&path)
+        .unwrap()
+        .execute_batch(marked)
+        .unwrap();
+    let mut restore = std::process::Command::new(super::PROGRAM);
+    restore
+        .args(["restore", &nodes.addresses()[0], "main.db", "--replace"])
+        .arg(path);
+    assert!(restore.status().unwrap().success());
+    family(&address, "CASCADE");
+    run(&address, &[CREATE, FILL, DROP, RENAME, "VACUUM"]);
+    assert_eq!(books(&address), 2);
 }

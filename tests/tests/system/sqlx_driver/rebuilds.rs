@@ -8,19 +8,14 @@ use super::{block_on, single};
 
 const OFF: &str = "PRAGMA foreign_keys = OFF";
 
-/// Runs the step with sqlx and with `Database::migrate`. With sqlx it also runs with
-/// `foreign_keys(true)` and without a transaction, where it needs an earlier step's PRAGMA to keep
-/// child rows. All must agree on the error, or else on the rows of `child` and `other`.
+/// Runs the step with sqlx, also without a transaction, and with `Database::migrate`. With
+/// `foreign_keys(true)` it needs an earlier step's PRAGMA to keep child rows. All must agree on the
+/// rows of `child` and `other`.
 fn children_after(step: &str) -> Result<(i64, i64), String> {
     let other = "CREATE TABLE other (id REFERENCES parent ON DELETE CASCADE);
         INSERT INTO other VALUES (1);";
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let node = ringlite::Node::builder(directory.path()).start().unwrap();
-    // Each front end puts its own words before the reason.
-    let reason = |error: String| {
-        let start = error.find("UNIQUE").or_else(|| error.find("would"));
-        error[start.expect(&error)..].to_owned()
-    };
     let mut results = Vec::new();
     for way in 0..4 {
         let database = node.database(&format!("way{way}")).unwrap();
@@ -33,15 +28,14 @@ fn children_after(step: &str) -> Result<(i64, i64), String> {
             };
             let pool = RinglitePool::connect_with(options).await.unwrap();
             let step = format!("{}{step}", if way == 2 { NO_TRANSACTION } else { "" });
-            let earlier = ["", OFF, OFF, ""][way];
+            let earlier = ["", OFF, "", ""][way];
             let steps = [TABLES, other, earlier, &step];
             match way {
                 3 => (database.migrate_async(&steps).await)
                     .map(drop)
                     .map_err(|it| it.to_string()),
                 _ => (migrator(&steps).run(&pool).await).map_err(|it| it.to_string()),
-            }
-            .map_err(reason)?;
+            }?;
             Ok((count(&pool, "child").await, count(&pool, "other").await))
         }));
     }
@@ -59,52 +53,17 @@ fn every_form_of_a_rebuild_keeps_child_rows() {
         REBUILD,
         &format!("DROP TABLE parent; {create}"),
         "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
-        &format!("ALTER TABLE parent RENAME TO old; {create} DROP TABLE old"),
+        &format!(
+            "PRAGMA legacy_alter_table = ON; ALTER TABLE parent RENAME TO old; {create}
+             DROP TABLE old; UPDATE child SET id = 1"
+        ),
     ] {
         assert_eq!(children_after(rebuild), Ok((1, 1)), "{rebuild}");
     }
 }
 
 #[test]
-fn children_follow_a_renamed_table_until_its_drop_and_then_refer_to_the_new_one() {
-    let create = |name| {
-        format!("CREATE TABLE {name} (id INTEGER PRIMARY KEY); INSERT INTO {name} VALUES (1);")
-    };
-    let rename = "ALTER TABLE parent RENAME TO old;";
-    let swap = format!(
-        "{} {rename} ALTER TABLE new RENAME TO parent;",
-        create("new")
-    );
-    let off = format!("PRAGMA foreign_keys = OFF; {swap} PRAGMA foreign_keys = ON;");
-    for rebuild in [format!("{rename} {}", create("parent")), swap, off] {
-        for (then, children) in [
-            (
-                "ALTER TABLE parent RENAME TO later; UPDATE child SET id = 1",
-                1,
-            ),
-            ("DELETE FROM parent", 0),
-        ] {
-            let step = format!("{rebuild} DROP TABLE old; {then}");
-            assert_eq!(children_after(&step), Ok((children, children)), "{step}");
-        }
-    }
-    let reuse = format!(
-        "{rename} DROP TABLE old; {} ALTER TABLE u RENAME TO old; {} DROP TABLE old",
-        create("u"),
-        create("u")
-    );
-    let error = children_after(&reuse).unwrap_err();
-    assert!(error.starts_with("would give the child tables"), "{error}");
-    let empty = "CREATE TABLE child (n); CREATE TABLE other (n)";
-    let step = format!("{reuse}; DROP TABLE child; DROP TABLE other; {empty}");
-    assert_eq!(children_after(&step), Ok((0, 0)));
-    let replace = "REPLACE INTO parent VALUES (1); DROP TABLE old";
-    let step = format!("{rename} {} {replace}", create("parent"));
-    assert_eq!(children_after(&step), Ok((1, 1)));
-}
-
-#[test]
-fn an_insert_after_a_rebuild_adds_to_the_kept_rows_as_in_version_0_3() {
+fn an_insert_after_a_rebuild_adds_to_the_kept_rows() {
     for (insert, children) in [
         ("* FROM saved", 2),
         ("NULL FROM parent", 2),
@@ -118,36 +77,7 @@ fn an_insert_after_a_rebuild_adds_to_the_kept_rows_as_in_version_0_3() {
 }
 
 #[test]
-fn a_restore_that_conflicts_with_the_kept_rows_fails_with_advice() {
-    let start = "CREATE UNIQUE INDEX one ON child (id); CREATE TABLE saved AS SELECT * FROM child;";
-    let restore = "INSERT INTO child SELECT * FROM saved";
-    for insert in [restore, &restore.replace("INSERT", "INSERT OR ROLLBACK")] {
-        let error = children_after(&format!("{start} {REBUILD} {insert}")).unwrap_err();
-        assert!(error.contains("restores the rows of child"), "{error}");
-    }
-    let advised = format!("{start} {REBUILD} DELETE FROM child; {restore}");
-    assert_eq!(children_after(&advised), Ok((1, 1)));
-    for (step, column) in [
-        (
-            format!("{start} DROP TABLE IF EXISTS missing; {restore}"),
-            "child.id",
-        ),
-        (
-            format!("{REBUILD} INSERT INTO parent VALUES (1)"),
-            "parent.id",
-        ),
-        (
-            format!("CREATE TABLE u (n UNIQUE); {REBUILD} INSERT INTO u VALUES (1), (1)"),
-            "u.n",
-        ),
-    ] {
-        let plain = format!("UNIQUE constraint failed: {column}");
-        assert_eq!(children_after(&step), Err(plain), "{step}");
-    }
-}
-
-#[test]
-fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3() {
+fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite() {
     let save = "CREATE TABLE saved AS SELECT * FROM child;";
     let restore = "INSERT INTO child SELECT * FROM saved;";
     let reseed = "DROP TABLE parent; CREATE TABLE parent (id INTEGER PRIMARY KEY);
@@ -171,14 +101,14 @@ fn with_foreign_keys_switched_on_a_rebuild_cascades_as_in_sqlite_and_version_0_3
 }
 
 #[test]
-fn an_earlier_step_switches_cascades_on_unless_it_only_ends_an_off() {
+fn an_earlier_step_switches_cascades_on_only_outside_a_transaction_and_without_an_off() {
     let on = "PRAGMA foreign_keys = ON";
     let (on_outside, off_and_on) = (format!("{NO_TRANSACTION}{on}"), format!("{OFF}; {on}"));
     let later = format!("BEGIN; {REBUILD} COMMIT");
     for (earlier, children) in [
-        ([on, ""], 0),
+        ([on, ""], 1),
         ([&on_outside, ""], 0),
-        ([&off_and_on, on], 0),
+        ([&off_and_on, on], 1),
         ([&off_and_on, ""], 1),
         ([on, &off_and_on], 1),
         ([OFF, &on_outside], 1),

@@ -195,6 +195,10 @@ int ringlite_settings_set(struct ringlite_settings *settings, const char *name, 
 // Frees settings. Nodes that were started with them keep running.
 void ringlite_settings_free(struct ringlite_settings *settings);
 
+// Allows the next node in the empty `directory` to start a new cluster, like `ringlite init`. A
+// node that other machines can reach needs that. Call it once, on an operator's command.
+int ringlite_init(const char *directory);
+
 // Starts a node, and creates its directory if missing. A standalone node is ready on return; a
 // cluster member may still be waiting for the others. Free it with ringlite_node_free.
 int ringlite_node_start(const struct ringlite_settings *settings, struct ringlite_node **node);

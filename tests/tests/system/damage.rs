@@ -277,6 +277,79 @@ fn a_node_of_a_cluster_gets_what_is_damaged_from_another_one() {
     assert_eq!(oracle.unknown(), 0, "a write has failed");
 }
 
+/// Overwrites a part of a page in the file of a stopped node.
+fn spoil_page(data: &Path, page: u64) {
+    let file = File::options()
+        .write(true)
+        .open(data.join("shard-0/databases").join(ROTTEN));
+    file.unwrap()
+        .write_all_at(&[0x55; 400], page * PAGE_BYTES + 2000)
+        .unwrap();
+}
+
+fn run(nodes: &Nodes, sql: &str) {
+    let mut client = nodes.leader();
+    client.open(ROTTEN).unwrap();
+    client.execute(sql, &[]).unwrap();
+}
+
+const FILL: &str =
+    "CREATE TABLE t AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 999)
+                    SELECT 5 AS v, randomblob(100) FROM n";
+
+#[test]
+fn the_last_voter_repairs_a_patched_page_before_the_others_leave() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let last = [nodes.join(), nodes.join()][1];
+    nodes.wait_for_roles([3, 0, 0]);
+    run(&nodes, FILL);
+    nodes.assert_identical(ROTTEN);
+    nodes.stop(last);
+    spoil_page(&nodes.nodes[last].data, 4);
+    nodes.restart(last);
+    run(&nodes, "UPDATE t SET v = 6 WHERE rowid % 10 = 0");
+    let addresses = nodes.addresses();
+    wait_until("the transfer", || {
+        let transfer = nodes.cluster(&["transfer", &addresses[last]]);
+        (transfer.code == Some(0))
+            .then_some(())
+            .ok_or(transfer.stderr)
+    });
+    for (other, address) in addresses[..last].iter().enumerate() {
+        nodes.cluster(&["remove", address]).succeeded();
+        nodes.kill(other);
+    }
+    let mut client = nodes.leader();
+    client.open(ROTTEN).unwrap();
+    assert_eq!(
+        scene::integer(&mut client, "SELECT sum(v) FROM t"),
+        999 * 5 + 99
+    );
+}
+
+#[test]
+fn the_warning_about_a_corrupt_page_ends_with_that_page() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    run(&nodes, &format!("{FILL}; DROP TABLE t"));
+    nodes.stop(0);
+    spoil_page(&nodes.nodes[0].data, 9);
+    nodes.restart(0);
+    let wait_for_warning = |is_expected| {
+        wait_until("a change of the warning", || {
+            let status = nodes.cluster(&["status"]).stdout;
+            (status.contains("has corrupt pages") == is_expected)
+                .then_some(())
+                .ok_or(status)
+        });
+    };
+    nodes.leader().digest(ROTTEN, 0).unwrap_err();
+    wait_for_warning(true);
+    run(&nodes, "VACUUM");
+    wait_for_warning(false);
+}
+
 #[test]
 fn a_follower_forwards_reads_of_a_corrupt_copy() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -30,6 +30,9 @@ pub(crate) struct Context {
     pub(crate) impaired_leader: Option<(Term, u64)>,
     /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
     pub(crate) is_flushing: bool,
+    /// While a leader's files may have corrupt bases: the last entry of earlier leaders. See
+    /// `databases/unverified.rs`.
+    pub(crate) unverified_up_to: Option<LogIndex>,
     /// The state of this node's disk.
     pub(crate) disk_space: DiskSpace,
     /// What is left of the last [`Input::SpaceForDatabases`](crate::Input::SpaceForDatabases).
@@ -50,6 +53,7 @@ impl Context {
             serving: false,
             impaired_leader: None,
             is_flushing: false,
+            unverified_up_to: None,
             disk_space: DiskSpace::default(),
             space_for_databases: u64::MAX,
             effects: VecDeque::new(),

@@ -108,6 +108,9 @@ impl Members {
             Step::Change(change) if loses_quorum(context, &change) => {
                 Step::Wait(BusyReason::QuorumAtRisk)
             }
+            Step::Change(change) if awaits_verification(context, &change) => {
+                Step::Wait(BusyReason::PagesUnverified)
+            }
             Step::Change(change) => self
                 .after_other_shards(context, change)
                 .map_or(Step::Wait(BusyReason::VoteNeeded), Step::Change),
@@ -145,6 +148,7 @@ impl Members {
         if let Some((id, role)) = next_change(&candidates, settings.roles())
             && let Some(change) =
                 self.after_other_shards(context, MembershipChange::SetRole { id, role })
+            && !awaits_verification(context, &change)
         {
             // A change that is not possible now is retried on the next tick.
             drop(context.raft.change_membership(&change));
@@ -178,6 +182,13 @@ fn removes_own_vote(context: &Context, wanted: &MemberRequest) -> bool {
 /// Whether the voters that remain after a change could currently neither commit nor elect a leader.
 fn loses_quorum(context: &Context, change: &MembershipChange) -> bool {
     voter_lost_by(change, &context.members()).is_some_and(|voter| !context.can_spare(voter))
+}
+
+/// Whether a change would leave this leader as the only voter while it may need pages of the other.
+pub(super) fn awaits_verification(context: &Context, change: &MembershipChange) -> bool {
+    context.unverified_up_to.is_some()
+        && context.raft.configuration().voter_count() == 2
+        && voter_lost_by(change, &context.members()).is_some_and(|it| it != context.raft.id())
 }
 
 fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Result<Step, Error> {

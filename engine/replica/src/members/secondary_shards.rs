@@ -12,6 +12,7 @@
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
 use super::Members;
+use super::changes::awaits_verification;
 use super::leadership_transfer::Purpose;
 use super::settings::Settings;
 use crate::context::Context;
@@ -151,7 +152,7 @@ impl Members {
             // As many voters as possible are kept until their replacements vote.
             let stays =
                 |voter| (waits_for_voter && !context.is_silent(voter)) || !context.can_spare(voter);
-            if leaves.is_some_and(stays) {
+            if leaves.is_some_and(stays) || awaits_verification(context, &change) {
                 continue;
             }
             if leaves == Some(own) {

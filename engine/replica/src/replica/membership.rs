@@ -24,6 +24,7 @@ impl Replica {
 
     pub(super) fn start_serving(&mut self) {
         self.context.serving = true;
+        self.context.unverified_up_to = Some(self.context.applied);
         self.context
             .effects
             .push_back(DatabaseEffect::SetWritable(true).into());
@@ -36,6 +37,7 @@ impl Replica {
     /// back.
     fn step_down(&mut self) {
         self.context.serving = false;
+        self.context.unverified_up_to = None;
         let changed = self.forget_clients(&self.context.not_leader());
         self.context
             .effects

@@ -84,7 +84,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     if let Some(problem) = archive.unreadable.get(&users_shard) {
         return Err(problem.as_str().into());
     }
-    check_destination(backup)?;
+    let released = released_owners(backup)?;
     let directory = settings.data.join(RESTORING);
     if ringlite_log::stays_in_use(&directory) {
         return Err(format!("another node is restoring into {}", directory.display()).into());
@@ -116,24 +116,29 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         file.finish()?;
     }
     // They differ if a takeover was interrupted.
-    for cluster in BTreeSet::from_iter(archive.manifests.iter().map(last_owner)) {
+    for cluster in BTreeSet::from_iter(archive.manifests.iter().map(Manifest::last_owner)) {
         predecessors::add(&directory, cluster)?;
     }
+    predecessors::keep_backups(&directory, &released)?;
     std::fs::rename(&directory, settings.data.join(RESTORED))?;
     Ok(install(&settings.data)?)
 }
 
-/// Fails if the destination of the new cluster's backup has an owner. An unreadable one does not
-/// prevent a restore, since the backup reports that.
-fn check_destination(backup: &BackupSettings) -> Result<(), Failure> {
+/// The last owners of the new cluster's backup destination. Fails if they have not released it. An
+/// unreadable one does not prevent a restore, since the backup reports that.
+fn released_owners(backup: &BackupSettings) -> Result<Vec<u64>, Failure> {
     let Some(destination) = &backup.destination else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let (location, key) = (destination.parse::<Location>()?, backup.key_file.as_deref());
     let store = Store::open(&location, key, &std::env::temp_dir()).ok();
-    let manifest = store.and_then(|store| Manifest::load(&store, 0).ok()?);
-    if manifest.is_none_or(|(it, _)| it.cluster == RELEASED) {
-        return Ok(());
+    let load = |shard| Some(Manifest::load(store.as_ref()?, shard).ok()??.0);
+    let Some(first) = load(0) else {
+        return Ok(Vec::new());
+    };
+    if first.cluster == RELEASED {
+        let manifests = (0..first.shards).filter_map(load);
+        return Ok(manifests.map(|it| it.last_owner()).collect());
     }
     let key = key.map(|file| format!(" --key '{}'", file.display()));
     Err(format!(
@@ -143,13 +148,6 @@ fn check_destination(backup: &BackupSettings) -> Result<(), Failure> {
         key.unwrap_or_default()
     )
     .into())
-}
-
-fn last_owner(manifest: &Manifest) -> u64 {
-    match (manifest.cluster, manifest.former_clusters.last()) {
-        (RELEASED, Some(former)) => *former,
-        (cluster, _) => cluster,
-    }
 }
 
 /// Returns the problems of the databases that it omits. It never omits the users, or everything.
@@ -239,8 +237,9 @@ fn install(data: &Path) -> io::Result<()> {
     sync()?;
     for entry in restored.read_dir()? {
         let name = entry?.file_name();
-        if name == predecessors::FILE
-            || name == OMITTED
+        if [predecessors::FILE, predecessors::KEEP_BACKUP, OMITTED]
+            .iter()
+            .any(|it| name == *it)
             || name.to_string_lossy().starts_with("shard-")
         {
             std::fs::rename(restored.join(&name), data.join(&name))?;

@@ -13,6 +13,7 @@ use crate::clock::Clock;
 use crate::error::{Damage, Error, Result};
 use crate::layout::{self, FileName};
 use crate::moment::{At, CLOCK_TOLERANCE, Moment};
+use crate::ownership::RELEASED;
 use crate::retention_setting::RetentionSetting;
 
 /// It lacks the clock and the retention, which the next writer infers. It is only read.
@@ -168,6 +169,14 @@ impl Manifest {
     pub(crate) fn belongs_to(&self, cluster: u64, branch: Option<u64>) -> bool {
         let branches = self.branch.zip(branch);
         self.cluster == cluster && branches.is_none_or(|(stored, own)| stored == own)
+    }
+
+    /// The owner, or the cluster from which it was released.
+    pub(crate) fn last_owner(&self) -> u64 {
+        match (self.cluster, self.former_clusters.last()) {
+            (RELEASED, Some(former)) => *former,
+            (cluster, _) => cluster,
+        }
     }
 
     /// Makes a cluster the owner. The timelines end with the first state that it backs up.

@@ -40,7 +40,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
     (forced.iter()).try_for_each(ForcedRecovery::require_complete_files)?;
     if forced.iter().all(ForcedRecovery::has_no_data) {
-        // It would start an empty cluster, which could take over the continuous backup.
+        // It would start an empty cluster.
         return Err(format!(
             "{} has no data, because its node is a spare or has only just joined: recover another \
              member, or start a new cluster from a backup",
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     let has_backup = ringlite_archive::has_had_destination(&args.directory);
     let question = "Keep the backup's destination? Decline if this is a test on a copy.";
     let keeps_backup = args.keep_backup || has_backup && !args.yes && confirms(question)?;
-    predecessors::set_keeps_backup(&args.directory, keeps_backup)?;
+    predecessors::keep_backups(&args.directory, &[])?;
     ForcedRecovery::apply_all(forced, |place, done| {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
@@ -93,7 +93,9 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
             done.kept.display()
         ));
     })?;
-    if has_backup && !keeps_backup {
+    if keeps_backup {
+        predecessors::keep_backups(&args.directory, &predecessors::load(&args.directory))?;
+    } else if has_backup {
         tell(format_args!(
             "it will NOT back up to the old cluster's destination: use another --backup-to, or run \
              the `ringlite archive assign` that its status shows"
@@ -196,8 +198,8 @@ fn explain_missing((database, path): (&str, PathBuf)) -> String {
     };
     let path = path.display();
     let consequence = if database == USERS_DATABASE {
-        " It holds the users: until one is added, authentication is off, and every client \
-         has full access. They cannot be restored from a backup, so add them again."
+        " It holds the users: until one is added, every client that the node admits has \
+         full access. They cannot be restored from a backup, so add them again."
     } else {
         ""
     };

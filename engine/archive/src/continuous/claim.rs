@@ -46,7 +46,6 @@ pub(super) struct Claimant<'a> {
     shard: &'a ShardBackup<'a>,
     data: &'a Path,
     destination: Destination<'a>,
-    predecessors: Vec<u64>,
     /// The databases that `--restore-from` could not restore on this node.
     omitted: BTreeSet<String>,
     witness: Witness,
@@ -70,7 +69,6 @@ impl<'a> Claimant<'a> {
             shard,
             data,
             destination: Destination::new(&shard.context.store, data),
-            predecessors: predecessors::load(data),
             omitted: bootstrap::omitted_databases(data),
             witness: Witness::default(),
             freed_at: None,
@@ -342,24 +340,16 @@ impl<'a> Claimant<'a> {
         }
     }
 
-    /// Takes over a released backup after a restore or a recovery, or the one that `ringlite
+    /// Takes over the backup that was released for this node's restore, or the one that `ringlite
     /// recover` was told to keep.
     fn succeed(&self, manifest: &mut Manifest) -> Result<()> {
-        let is_released = manifest.cluster == RELEASED;
         if manifest.former_clusters.contains(&self.cluster()) {
-            return Err(self.foreign(match is_released {
+            return Err(self.foreign(match manifest.cluster == RELEASED {
                 true => "`ringlite archive release` has taken it from this cluster",
                 false => "another cluster has taken it over",
             }));
         }
-        let may_succeed = match is_released {
-            true => !self.predecessors.is_empty(),
-            false => {
-                self.predecessors.contains(&manifest.cluster)
-                    && predecessors::keeps_backup(self.data)
-            }
-        };
-        if !may_succeed {
+        if !predecessors::kept_backups(self.data).contains(&manifest.last_owner()) {
             return Err(self.foreign("it belongs to another cluster"));
         }
         info!("taking over the backup of the previous cluster, with new timelines");

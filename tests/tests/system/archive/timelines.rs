@@ -135,6 +135,23 @@ fn a_recovered_cluster_starts_new_timelines_if_it_is_told_to_keep_the_backup() {
 }
 
 #[test]
+fn a_recovered_copy_leaves_a_released_backup_to_the_restore() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 2, &[]);
+    write(&nodes, "main.db", &fill(1));
+    nodes.assert_identical("main.db");
+    site.assert_current(&nodes, "main.db");
+    (0..2).for_each(|number| nodes.kill(number));
+    site.archive("release", &[]).succeeded();
+    nodes.recover(0);
+    nodes.restart(0);
+    wait_for_error(&nodes, "belongs to another cluster");
+    let successor = site.start("successor", 1, &["--restore-from", &site.url]);
+    write(&successor, "main.db", "UPDATE t SET flag = 'c'");
+    site.assert_current(&successor, "main.db");
+}
+
+#[test]
 fn an_old_copy_of_a_disk_does_not_supersede_newer_backups() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 1, &[]);

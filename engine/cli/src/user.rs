@@ -320,7 +320,7 @@ fn open(nodes: &Nodes) -> Result<Client, FatalError> {
     match client.open_for(SessionOptions::default(), USERS_DATABASE, false) {
         Ok(()) => Ok(client),
         Err(error) if is_missing(&error) => {
-            Err("there are no users yet: anyone who can reach a node has full access".into())
+            Err("there are no users yet: add one with `ringlite user add`".into())
         }
         Err(error) => Err(error.into()),
     }

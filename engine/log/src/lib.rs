@@ -10,7 +10,8 @@
 //!
 //! ```text
 //! DATA/identity                the node and cluster that own the directory
-//! DATA/predecessors            the clusters whose backup this one may continue
+//! DATA/predecessors            the clusters from which this one was restored or recovered
+//! DATA/keep-backup             the clusters whose backup this one may continue
 //! DATA/lock                    held while a node uses the directory
 //! DATA/tmp/                    SQLite's unlinked temporary files, and incomplete restores;
 //!                              DATA/shard-K/tmp/ for K > 0
@@ -68,7 +69,7 @@ mod writer;
 use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
-pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init};
+pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init, is_initialised};
 pub use directory_lock::{DirectoryLock, stays_in_use};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};

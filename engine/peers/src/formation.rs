@@ -41,7 +41,10 @@ pub enum FormationError {
     )]
     DirectoryLost { peer: NodeAddress, node: NodeId },
     /// A member is configured differently.
-    #[error("{peer} refuses this node: {verdict}; check --id and --cluster on both")]
+    #[error(
+        "{peer} refuses this node: {verdict}; check --id and --cluster on both. To add a node to a \
+         running cluster, start it with an empty directory and --join"
+    )]
     Rejected { peer: NodeAddress, verdict: Verdict },
 }
 

@@ -30,7 +30,7 @@ enum Known {
     /// They are not known yet, because the node is starting.
     #[default]
     Starting,
-    /// There are no users, so every client has full access.
+    /// There are no users, so every client that the node admits has full access.
     NoUsers,
     Users(Table),
 }
@@ -142,7 +142,7 @@ impl Users {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the users. With `None` there are none, and every client has full access.
+    /// Replaces the users. With `None` there are none.
     pub fn set(&self, table: Option<Table>) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         state.known = table.map_or(Known::NoUsers, Known::Users);
@@ -176,7 +176,7 @@ impl Users {
         matches!(self.read().known, Known::Users(_))
     }
 
-    /// Whether there are no users, so that every client has full access.
+    /// Whether there are no users, so that every client that the node admits has full access.
     pub fn is_open(&self) -> bool {
         matches!(self.read().known, Known::NoUsers)
     }

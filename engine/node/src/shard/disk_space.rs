@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ringlite_log::Log;
+use ringlite_raft::Role;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{DiskSpace, Input, Replica, ShardPlace};
 use ringlite_vfs::Disk;
@@ -115,11 +116,11 @@ impl DiskMonitor {
             database: name,
             create: true,
         }
-        | Request::Admin(Admin::Create { name, .. })) = request
+        | Request::Admin(Admin::Create { name, .. } | Admin::BeginRestore { name, .. })) = request
         else {
             return;
         };
-        if self.replica.with(|it| it.find_database(name)).is_none() {
+        if (self.replica).with(|it| it.role() == Role::Leader && it.find_database(name).is_none()) {
             self.probe();
         }
     }

@@ -1,6 +1,6 @@
-//! The setting, savepoint or table that a statement acts on, where the session keeps track of it.
+//! The setting or table that a statement acts on, where the session keeps track of it.
 
-use rusqlite::hooks::{AuthAction, AuthContext, TransactionOperation};
+use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::pragmas;
 use super::settings::Setting;
@@ -18,18 +18,13 @@ pub(super) enum Subject {
     Setting(Setting),
     /// Any other PRAGMA that assigns a value.
     OtherPragma,
-    Savepoint(TransactionOperation, String),
     DropTable(TableName),
-    AlterTable(TableName),
+    AlterTable,
 }
 
 impl Subject {
     /// The subject of an action that SQLite reports to the authorizer.
     pub(super) fn of(context: &AuthContext<'_>) -> Option<Self> {
-        let table = |schema: &str, name: &str| TableName {
-            schema: schema.to_owned(),
-            name: name.to_owned(),
-        };
         Some(match context.action {
             AuthAction::Pragma {
                 pragma_name,
@@ -38,17 +33,13 @@ impl Subject {
                 let setting = Setting::parse(context.database_name, pragma_name, value);
                 setting.map_or(Self::OtherPragma, Self::Setting)
             }
-            AuthAction::Savepoint {
-                operation,
-                savepoint_name,
-            } => Self::Savepoint(operation, savepoint_name.to_owned()),
             AuthAction::DropTable { table_name } | AuthAction::DropTempTable { table_name } => {
-                Self::DropTable(table(context.database_name?, table_name))
+                Self::DropTable(TableName {
+                    schema: context.database_name?.to_owned(),
+                    name: table_name.to_owned(),
+                })
             }
-            AuthAction::AlterTable {
-                database_name,
-                table_name,
-            } => Self::AlterTable(table(database_name, table_name)),
+            AuthAction::AlterTable { .. } => Self::AlterTable,
             _ => return None,
         })
     }

@@ -143,6 +143,19 @@ fn attached_databases_and_several_parents_are_rebuilt() {
 
 /// The statement was compiled when there was nothing to drop.
 #[test]
+fn a_drop_of_the_child_resolves_its_deferred_violations() {
+    let (_directory, node) = start();
+    let deferred = "ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED";
+    let violate = "BEGIN; INSERT INTO c VALUES (3)";
+    let database = family(&node, "app", deferred);
+    let script = format!("{violate}; {REBUILD}; DELETE FROM c WHERE p = 3; COMMIT");
+    database.execute(&script, ()).unwrap();
+    assert_eq!(children(&database), 2);
+    (database.execute(&format!("{violate}; DROP TABLE c; COMMIT"), ())).unwrap();
+    assert_eq!(number(&database, "SELECT count(*) FROM sqlite_schema"), 1);
+}
+
+#[test]
 fn a_cached_drop_keeps_the_child_rows_too() {
     let (_directory, node) = start();
     let database = node.database("app").unwrap();

@@ -58,7 +58,14 @@ impl RecordedSettings {
             return None;
         }
         let (mut candidates, mut is_leading) = (Vec::new(), true);
-        for statement in statements(sql, was_open) {
+        let off = Setting::foreign_keys(false);
+        for mut statement in statements(sql, was_open) {
+            if let Parsed::Setting(setting) = &mut statement
+                && setting.name() == off.name()
+                && candidates.contains(&off)
+            {
+                *setting = Setting::foreign_keys(*setting != off);
+            }
             is_leading &= statement != Parsed::Other;
             // The probe cannot distinguish a default from the same value chosen by the session.
             if let Parsed::Setting(setting) = statement
@@ -112,6 +119,7 @@ fn statements(sql: &str, was_open: bool) -> impl Iterator<Item = Parsed> {
     } else {
         Nesting::default()
     };
+    let mut is_in_trigger = false;
     std::iter::from_fn(move || {
         let mut start = vec![tokens.find(|token| *token != ";")?];
         for token in tokens.by_ref().take_while(|token| *token != ";") {
@@ -125,8 +133,16 @@ fn statements(sql: &str, was_open: bool) -> impl Iterator<Item = Parsed> {
                 setting => setting.map_or(Parsed::OtherPragma, Parsed::Setting),
             },
             // The END of a trigger would count as a COMMIT.
-            Some((first, _)) if first.eq_ignore_ascii_case("end") => Parsed::Other,
+            Some((first, _)) if first.eq_ignore_ascii_case("end") && is_in_trigger => {
+                is_in_trigger = false;
+                Parsed::Other
+            }
             _ => {
+                is_in_trigger |= start[0].eq_ignore_ascii_case("create")
+                    && start
+                        .iter()
+                        .take(3)
+                        .any(|it| it.eq_ignore_ascii_case("trigger"));
                 nesting.follow(&start.join(" "));
                 Parsed::Other
             }
@@ -169,6 +185,12 @@ mod tests {
             (format!("BEGIN; {on} COMMIT;"), false, false),
             (format!("{on} BEGIN; {on} COMMIT;"), false, true),
             (format!("{on} COMMIT; {on}"), true, true),
+            (format!("END; {on}"), true, true),
+            (
+                format!("CREATE TRIGGER t DELETE ON t BEGIN SELECT 1; END; {on}"),
+                true,
+                false,
+            ),
             (format!("{on} {off} {on}"), false, false),
         ] {
             let mut recorded = RecordedSettings::default();
@@ -181,6 +203,18 @@ mod tests {
             );
             assert_eq!(recorded.get().foreign_keys(), Some(true));
         }
+    }
+
+    #[test]
+    fn a_failed_script_that_has_switched_foreign_keys_off_and_on_does_not_make_drops_cascade() {
+        let mut recorded = RecordedSettings::default();
+        let script = "PRAGMA foreign_keys = OFF; PRAGMA foreign_keys = ON; SELECT missing";
+        let probe = recorded.note_failure(script, false).unwrap();
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        connection.execute_batch(script).unwrap_err();
+        let row = connection.query_row(&probe.sql, [], |row| Ok(vec![row.get(0)?, row.get(1)?]));
+        recorded.note_probed(&probe, &[row.unwrap()]);
+        assert!(recorded.get().iter().eq([Setting::foreign_keys(true)]));
     }
 
     proptest! {

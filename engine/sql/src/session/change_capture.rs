@@ -245,7 +245,7 @@ fn check_capture_is_possible(connection: &SessionConnection) -> Result<()> {
 
 /// Rejects a rename to a reserved name. SQLite does not pass the new name to the authorizer.
 fn check_new_name(statement: &Statement) -> Result<()> {
-    let is_alter = matches!(statement.subject(), Some(Subject::AlterTable(_)));
+    let is_alter = matches!(statement.subject(), Some(Subject::AlterTable));
     let name = is_alter.then(|| new_name(&statement.text()?)).flatten();
     match name.filter(|name| ringlite_changes::is_reserved(name)) {
         Some(name) => Err(rejected(format!("the name {name} is reserved"))),

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use ringlite_replica::Error;
+use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
 use rusqlite::config::DbConfig;
@@ -12,7 +13,7 @@ use super::connection::SessionConnection;
 use crate::authorizer;
 use crate::settings::{Setting, Settings};
 use crate::statement::{Control, Statement};
-use crate::subject::Subject;
+use crate::subject::{Subject, TableName};
 use crate::verb::Verb;
 
 /// Tracks the use of a session's settings. Their values are recorded by the authorizer, because
@@ -51,11 +52,11 @@ impl Configuration {
     ///
     /// Migration tools rebuild a table by copying, dropping and renaming, and rely on SQLite's
     /// default, in which foreign keys are off. So they are off for a DROP or an ALTER
-    /// (`is_drop_or_alter`), unless the session has asked for them.
+    /// (`is_exempt`), unless the session has asked for them.
     pub(super) fn apply_foreign_keys(
         &mut self,
         connection: &SessionConnection,
-        is_drop_or_alter: bool,
+        is_exempt: bool,
     ) -> Result<(), Error> {
         self.follow_pragma_in_transaction(connection);
         let chosen = authorizer::foreign_keys(connection.sqlite());
@@ -67,7 +68,7 @@ impl Configuration {
             self.default_in_transaction = connection.environment().foreign_keys.get();
         }
         let is_on = chosen.unwrap_or(self.default_in_transaction)
-            && (!is_drop_or_alter || enforces_drops(connection));
+            && (!is_exempt || enforces_drops(connection));
         connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)
     }
 
@@ -157,13 +158,62 @@ pub(super) fn enforces_drops(connection: &SessionConnection) -> bool {
     behaves_as_sqlite(connection) || authorizer::settings(connection.sqlite()).enforces_drops()
 }
 
-/// Whether it is a DROP TABLE or an ALTER TABLE.
-pub(super) fn is_drop_or_alter(statement: &Statement) -> bool {
-    // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
-    matches!(
-        statement.subject(),
-        Some(Subject::DropTable(_) | Subject::AlterTable(_))
-    ) || statement.verb() == Verb::Vacuum && statement.text().is_some_and(|text| is_drop(&text))
+/// Whether it is a DROP TABLE or an ALTER TABLE that is to run without foreign keys.
+pub(super) fn is_exempt(
+    connection: &SessionConnection,
+    statement: &Statement,
+) -> Result<bool, Error> {
+    match statement.subject() {
+        // SQLite has to count the violations that disappear with the table.
+        Some(Subject::DropTable(table)) if has_deferred_violations(connection) => {
+            has_children(connection, table)
+        }
+        Some(Subject::DropTable(_) | Subject::AlterTable) => Ok(true),
+        // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
+        _ => {
+            Ok(statement.verb() == Verb::Vacuum
+                && statement.text().is_some_and(|text| is_drop(&text)))
+        }
+    }
+}
+
+fn has_deferred_violations(connection: &SessionConnection) -> bool {
+    let (what, mut count, mut peak) = (ffi::SQLITE_DBSTATUS_DEFERRED_FKS, 0, 0);
+    // SAFETY: the connection is open, and SQLite writes both numbers.
+    unsafe {
+        ffi::sqlite3_db_status(
+            connection.sqlite().handle(),
+            what,
+            &raw mut count,
+            &raw mut peak,
+            0,
+        )
+    };
+    count > 0
+}
+
+/// Whether a foreign key of another table refers to it.
+fn has_children(connection: &SessionConnection, table: &TableName) -> Result<bool, Error> {
+    let (internal, schema) = (connection.internal(), quoted(&table.schema));
+    let tables = format!("SELECT name FROM {schema}.sqlite_schema WHERE type = 'table'");
+    for other in internal
+        .texts(&tables)?
+        .concat()
+        .iter()
+        .filter(|it| **it != table.name)
+    {
+        let keys = internal.texts(&format!(
+            "PRAGMA {schema}.foreign_key_list({})",
+            quoted(other)
+        ))?;
+        if keys
+            .iter()
+            .any(|key| key[2].eq_ignore_ascii_case(&table.name))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Compiles the first statement of a text, as [`Statement::prepare`] does.

@@ -113,8 +113,8 @@ impl SqlSession {
         parameters: &[Value],
     ) -> Result<Option<Step>, Stop> {
         self.recording.note_statement(statement);
-        let is_drop_or_alter = configuration::is_drop_or_alter(statement);
-        (self.session.configuration).apply_foreign_keys(&self.connection, is_drop_or_alter)?;
+        let is_exempt = configuration::is_exempt(&self.connection, statement)?;
+        (self.session.configuration).apply_foreign_keys(&self.connection, is_exempt)?;
         self.admit(statement)?;
         if statement.special().is_some() {
             if self.in_transaction() {

@@ -101,8 +101,10 @@ pub fn resets_counters(sql: &str) -> bool {
 #[derive(Default)]
 pub struct DumpLoader {
     transaction: Option<Transaction>,
-    /// The tables that it has created or written, and whether each can have a counter.
+    /// The tables that it has created or written since the last reset, and whether each can have a counter.
     tables: BTreeMap<String, bool>,
+    /// Whether a reset has left the counters of other tables.
+    has_kept_counters: bool,
 }
 
 #[derive(Default)]
@@ -117,7 +119,15 @@ impl DumpLoader {
     pub fn next<'a>(&mut self, sql: &'a str) -> Step<'a> {
         let first = first_keyword(sql).to_ascii_uppercase();
         if first == "DELETE" && resets_counters(sql) && !self.tables.is_empty() {
-            return self.reset_of_own_counters();
+            self.has_kept_counters = true;
+            return reset_of_counters(&std::mem::take(&mut self.tables));
+        }
+        if let Some(sql) = self
+            .has_kept_counters
+            .then(|| replacing_counter(sql))
+            .flatten()
+        {
+            return Step::Run(sql.into(), Vec::new());
         }
         self.note_table(&first, sql);
         let is_to = |token: &str| token.eq_ignore_ascii_case("TO");
@@ -169,19 +179,32 @@ impl DumpLoader {
             self.tables.entry(name).or_insert(true);
         }
     }
+}
 
-    /// Without a table that counts, the database may have no `sqlite_sequence`.
-    fn reset_of_own_counters(&self) -> Step<'static> {
-        let counting = self.tables.iter().filter(|(_, counts)| **counts);
-        let names = Vec::from_iter(counting.map(|(name, _)| text_literal(name.as_bytes())));
-        match names.join(",").as_str() {
-            "" => Step::Skip,
-            names => {
-                let sql = format!("DELETE FROM sqlite_sequence WHERE lower(name) IN ({names});");
-                Step::Run(sql.into(), Vec::new())
-            }
+/// Without a table that counts, the database may have no `sqlite_sequence`.
+fn reset_of_counters(tables: &BTreeMap<String, bool>) -> Step<'static> {
+    let counting = tables.iter().filter(|(_, counts)| **counts);
+    let names = Vec::from_iter(counting.map(|(name, _)| text_literal(name.as_bytes())));
+    match names.join(",").as_str() {
+        "" => Step::Skip,
+        names => {
+            let sql = format!("DELETE FROM sqlite_sequence WHERE lower(name) IN ({names});");
+            Step::Run(sql.into(), Vec::new())
         }
     }
+}
+
+/// Makes a dump's INSERT of a counter replace the present one, as `sqlite_sequence` has no key.
+fn replacing_counter(sql: &str) -> Option<String> {
+    let (head, row) = split_literal_insert(sql.trim())?;
+    (unquoted(tokens(head).nth(2)?) == "sqlite_sequence").then(|| {
+        format!(
+            "REPLACE INTO sqlite_sequence(rowid, name, seq) SELECT \
+             (SELECT rowid FROM sqlite_sequence WHERE name = column1), column1, column2 \
+             FROM (VALUES{});",
+            row.trim_end_matches(';')
+        )
+    })
 }
 
 impl Transaction {
@@ -330,6 +353,31 @@ mod tests {
             let limited = format!("DELETE FROM sqlite_sequence WHERE lower(name) IN ({names});");
             assert_eq!(last_step(script), run(&limited));
         }
+    }
+
+    #[test]
+    fn a_dump_of_data_sets_the_counter_of_a_table_without_rows() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        let mut loader = DumpLoader::default();
+        let schema = "CREATE TABLE empty (id INTEGER PRIMARY KEY AUTOINCREMENT);
+            CREATE TABLE t (a); INSERT INTO empty VALUES (1); DELETE FROM empty";
+        connection.execute_batch(schema).unwrap();
+        for sql in [
+            "CREATE TABLE first (id INTEGER PRIMARY KEY AUTOINCREMENT);",
+            "DELETE FROM sqlite_sequence;",
+            "INSERT INTO sqlite_sequence VALUES('first',5);",
+            "INSERT INTO t VALUES(1);",
+            "DELETE FROM sqlite_sequence;",
+            "INSERT INTO \"sqlite_sequence\" VALUES('empty',7);",
+        ] {
+            let Step::Run(sql, _) = loader.next(sql) else {
+                unreachable!()
+            };
+            connection.execute_batch(&sql).unwrap();
+        }
+        let counters = "SELECT group_concat(name || seq ORDER BY name) FROM sqlite_sequence";
+        let counters = connection.query_row(counters, [], |row| row.get::<_, String>(0));
+        assert_eq!(counters.unwrap(), "empty7,first5");
     }
 
     #[test]

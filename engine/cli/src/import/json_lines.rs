@@ -44,6 +44,9 @@ impl Column {
     fn converted(&self, value: Value) -> Value {
         match (&value, self.kind) {
             (Value::Text(text), Some(Type::Blob)) => Reading::Blob.value(text).unwrap_or(value),
+            (Value::Text(text), Some(Type::Boolean)) => {
+                Reading::Boolean.value(text).unwrap_or(value)
+            }
             (Value::Text(text), Some(Type::Real)) if text == "inf" => Value::Real(f64::INFINITY),
             (Value::Text(text), Some(Type::Real)) if text == "-inf" => {
                 Value::Real(f64::NEG_INFINITY)

@@ -282,7 +282,7 @@ impl Connection<'_> {
         let is_relay = request.headers.contains_key(FORWARDED);
         self.is_peer.set(self.is_peer.get() || is_relay);
         if origins::may_be_foreign(request, &self.http.node.http_access)
-            || request.headers.contains_key(hrana::NAMESPACE) && hrana::has_path(request.uri.path())
+            || hrana::namespace(request).is_some() && hrana::has_path(request.uri.path())
         {
             (request.headers).insert(origins::NO_CREATE, HeaderValue::from_static("1"));
         }

@@ -20,7 +20,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_replica::Error;
@@ -45,8 +45,10 @@ use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
 
-/// The header with which libSQL's clients select a database. It creates none.
-pub(super) const NAMESPACE: HeaderName = HeaderName::from_static("x-namespace");
+/// The header with which libSQL's clients select another database. It creates none.
+pub(super) fn namespace(request: &Parts) -> Option<&HeaderValue> {
+    (request.headers.get("x-namespace")).filter(|name| *name != "default")
+}
 
 /// What a path below a database's URL does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +66,7 @@ pub(super) fn has_path(path: &str) -> bool {
 
 /// The database of a pipeline or cursor.
 pub(super) fn database_of(request: &Parts) -> Option<&str> {
-    let (database, endpoint) =
-        parse_path(request.uri.path(), request.headers.get(NAMESPACE)).ok()?;
+    let (database, endpoint) = parse_path(request.uri.path(), namespace(request)).ok()?;
     (endpoint != Endpoint::Version).then_some(database)
 }
 
@@ -74,7 +75,7 @@ pub(super) fn unauthorized() -> Response {
     Problem::unauthorized().response()
 }
 
-/// The database and the endpoint of a path with this [`NAMESPACE`]. Some clients double slashes.
+/// The database and the endpoint of a path with this [`namespace`]. Some clients double slashes.
 fn parse_path<'a>(
     path: &'a str,
     namespace: Option<&'a HeaderValue>,
@@ -119,7 +120,7 @@ async fn try_serve(
     request: &mut Forwardable,
 ) -> Result<Response, Problem> {
     let uri = request.parts.uri.clone();
-    let namespace = request.parts.headers.get(NAMESPACE).cloned();
+    let namespace = namespace(&request.parts).cloned();
     let (database, endpoint) = parse_path(uri.path(), namespace.as_ref())?;
     match (endpoint, &request.parts.method) {
         (Endpoint::Version, &Method::GET) => return Ok(plain(StatusCode::OK, "")),

@@ -328,7 +328,7 @@ fn the_log_has_no_literals() {
     call(&addresses[0], "POST /db/execute?queue&wait", writes);
     let log = nodes.words(0);
     assert!(log.contains("CREATE TABLE t AS SELECT ?, ?"), "{log}");
-    assert!(log.contains("failed: near ..."), "{log}");
+    assert!(log.contains("failed: send it without `queue`"), "{log}");
     assert!(!log.contains("tulip"), "{log}");
 }
 

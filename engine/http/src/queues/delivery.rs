@@ -145,14 +145,20 @@ pub(super) async fn deliver(
     losses
 }
 
-/// Omits the message from its first quote on, because SQLite quotes values.
+/// Logs only the messages that consist of names, because others may have values.
 fn log_failure(database: &str, message: &str) {
-    match message.split_once(['\'', '"']) {
-        Some((start, _)) => {
-            let start = start.trim_end_matches('\\');
-            warn!("a queued write to {database:?} failed: {start}...");
+    const OF_NAMES: [&str; 5] = [
+        "no such table: ",
+        "no such function: ",
+        "UNIQUE constraint failed: ",
+        "NOT NULL constraint failed: ",
+        "FOREIGN KEY constraint failed",
+    ];
+    match OF_NAMES.iter().any(|start| message.starts_with(start)) {
+        true => warn!("a queued write to {database:?} failed: {message}"),
+        false => {
+            warn!("a queued write to {database:?} failed: send it without `queue` for the error");
         }
-        None => warn!("a queued write to {database:?} failed: {message}"),
     }
 }
 

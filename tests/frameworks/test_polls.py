@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import django
 import pytest
 import ringlite
 from harness import EXAMPLES, TIMEOUT_SECONDS, Cluster, free_address, spawn, until
@@ -136,6 +137,8 @@ def vote_during_a_failover(cluster: Cluster, address: str) -> int:
 
 @pytest.mark.parametrize("processes", [1, 2])
 def test_the_test_runner(cluster: Cluster, database: str, processes: int) -> None:
+    if processes > 1 and django.VERSION < (6,):
+        pytest.skip("Django 5.2 cannot start workers with Python's default method, forkserver")
     # A database that an interrupted run left is replaced.
     url = f"ringlite://{cluster.hosts}/test_{database}"
     with contextlib.closing(ringlite.connect(url)) as db:

@@ -10,7 +10,7 @@ import sys
 import unittest
 from collections.abc import Iterator
 
-PASSES_MIN = 304
+PASSES_MIN = 302
 
 # The first pattern that matches the name of a test explains why it does not pass.
 KINDS = {
@@ -30,29 +30,36 @@ KINDS = {
     "a callback's exception is an OperationalError with its text, without tracebacks": (
         "func_(exception|memory_error|overflow_error)|aggr_(no_step|no_finalize|exception)"
         "|return_(non_contiguous|too_large_int|text_with_surrogates|illegal)|trace_bad_handler"
+        "|trace_(callback_concurrent|handler_invalid)"
     ),
     "an error has another message or class": (
         "multiple_statements|non_iterable|null_character|sqlite_row_index$|error_on_create"
         "|blob_(closed|seek_error|[gs]et_item_error|set_slice_error)|collation_not_callable"
         "|too_large_int|cursor_constructor_call|uninit_operations|bind_mutating_list"
+        "|^ClosedCon|blob_seek_overflow|invalid_fetchmany|row_getitem|connection_factories"
     ),
     "Ringlite accepts what sqlite3 rejects, such as recursive use of a cursor": (
         "recursive_cursor|interrupt_on_closed|row_index_unicode|fake_cursor|non_contiguous_blob"
-        "|decode_error"
+        "|decode_error|named_param_and_sequence|invalid_array_size"
     ),
     "an aborted transaction must be rolled back, which prevents a partial commit": (
         "on_conflict_rollback"
     ),
     "text_factory is chosen by execute, not by the fetch": "connection_reinit",
-    "connect and Function have other positional arguments": (
-        "as_positional_arg|deterministic_keyword_only"
+    "connect and Function have other arguments": (
+        "positional_arg|deterministic_keyword_only|keyword_args"
     ),
+    "autocommit is a boolean, and False means implicit transactions": "^AutocommitAttribute",
+    "no warnings for date adapters or open connections": (
+        "^DateTime|timestamp_microsecond|type_map_usage|resource_warning"
+    ),
+    "there is no command line and no setconfig": "test_cli|connection_config",
     "a function cannot use a connection": "non_readonly_select",
     "deprecated or undocumented features, such as calling a connection": (
         "shared_cache|optimized_unicode|closed_call|disallow_instantiation|destructor_via_gc"
-        "|RegressionTests.test_surrogates"
+        "|RegressionTests.test_surrogates|connection_signature"
     ),
-    "iterdump does not support virtual tables": "dump_virtual_tables",
+    "iterdump has no virtual tables, filter or PRAGMA": "dump_virtual_tables|table_dump",
     "threadsafety is 2: threads cannot share a cursor": "thread_safety",
     "skipped by CPython: needs gigabytes of memory, or an old SQLite": (
         "too_large_(blob|string|text)|deterministic_not_supported"
@@ -82,11 +89,11 @@ def problem_of(test: unittest.TestCase) -> str | None:
 
 
 def main() -> int:
-    if sys.version_info[:2] != (3, 11):
-        sys.exit("the counts are those of CPython 3.11: set PYTHON to that version")
+    if sys.version_info[:2] != (3, 14):
+        sys.exit("the counts are those of CPython 3.14: set PYTHON to that version")
     import sqlite3_adapter
 
-    # Otherwise the package prints the deprecated sqlite3.version.
+    # Otherwise the package prints SQLite's version.
     vars(importlib.import_module("test.support"))["verbose"] = 0
     sqlite3_adapter.install()
     tests = list(cases(unittest.defaultTestLoader.loadTestsFromName("test.test_sqlite3")))

@@ -251,8 +251,15 @@ function kysely(url) {
 
 test("Kysely migrates and introspects", async () => {
   const db = kysely(await newDatabase());
-  const table = db.schema.createTable("accounts").addColumn("id", "integer", (c) => c.primaryKey());
-  const first = { up: () => table.addColumn("balance", "integer").execute() };
+  /** @type {import("kysely/migration").Migration} */
+  const first = {
+    up: ({ schema }) =>
+      schema
+        .createTable("accounts")
+        .addColumn("id", "integer", (column) => column.primaryKey())
+        .addColumn("balance", "integer")
+        .execute(),
+  };
   const migrator = new Migrator({ db, provider: { getMigrations: async () => ({ first }) } });
   assert.equal((await migrator.migrateToLatest()).results?.[0].status, "Success");
   assert.deepEqual(await migrator.migrateToLatest(), { results: [] });

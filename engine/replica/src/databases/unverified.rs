@@ -31,12 +31,9 @@ impl Databases {
         let is_unverified = |state: &DatabaseState| {
             state.file.has_unverified_pages || has_inherited_entries(context, state)
         };
-        if context.unverified_up_to.is_some()
-            && !(self.catalogue.active().chain(self.catalogue.queued()))
-                .any(|(_, it)| is_unverified(it))
-        {
-            context.unverified_up_to = None;
-        }
+        let mut states = self.catalogue.active().chain(self.catalogue.queued());
+        context.unverified_up_to = (states.any(|(_, it)| is_unverified(it)))
+            .then(|| context.unverified_up_to.unwrap_or_default());
         for (database, state) in self.catalogue.active() {
             if state.file.has_unverified_pages
                 && state.file.applied >= state.file.first_target

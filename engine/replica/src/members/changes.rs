@@ -104,11 +104,14 @@ impl Members {
             }
             return Progress::Pending;
         }
+        // The other voter has not taken over, perhaps because its files are damaged.
+        let abandons_last = removes_own_vote(context, &goal.wanted)
+            && context.raft.configuration().voter_count() == 2;
         let step = next_step(context, catalogue, goal).map(|step| match step {
             Step::Change(change) if loses_quorum(context, &change) => {
                 Step::Wait(BusyReason::QuorumAtRisk)
             }
-            Step::Change(change) if awaits_verification(context, &change) => {
+            Step::Change(change) if abandons_last || awaits_verification(context, &change) => {
                 Step::Wait(BusyReason::PagesUnverified)
             }
             Step::Change(change) => self

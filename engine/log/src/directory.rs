@@ -42,11 +42,6 @@ pub fn init(root: &Path) -> Result<(), StorageError> {
     created.map_err(|source| StorageError::io("initialise", root, source))
 }
 
-/// Whether [`init`] has prepared this directory, and no node has used it since.
-pub fn is_initialised(root: &Path) -> bool {
-    root.join(INIT).exists()
-}
-
 /// The node that wants to open a directory, according to its options.
 pub struct Owner<'a> {
     /// The node's id. With `None` it keeps its stored id, or gets one when it joins.
@@ -132,8 +127,13 @@ impl DataDirectory {
                 }
                 identity
             }
-            None if owner.needs_init && owner.bootstraps_alone() && !is_initialised(root) => {
+            None if owner.needs_init && owner.bootstraps_alone() && !root.join(INIT).exists() => {
                 return Err(StorageError::NotInitialised {
+                    path: root.to_owned(),
+                });
+            }
+            None if owner.joins() && root.join(INIT).exists() => {
+                return Err(StorageError::JoinsAfterInit {
                     path: root.to_owned(),
                 });
             }

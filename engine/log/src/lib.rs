@@ -69,7 +69,7 @@ mod writer;
 use std::path::{Path, PathBuf};
 
 pub use age::CLOCK_SET_SECONDS_MIN;
-pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init, is_initialised};
+pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init};
 pub use directory_lock::{DirectoryLock, stays_in_use};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
@@ -189,6 +189,16 @@ pub enum StorageError {
         found: u32,
         /// The requested number of shards.
         wanted: u32,
+    },
+    /// The directory is to start a new cluster, but the node is to join one.
+    #[error(
+        "`ringlite init` has prepared {shown} for a new cluster: start it once without --join and \
+         --discover. To join a cluster instead, delete {shown}/init",
+        shown = path.display()
+    )]
+    JoinsAfterInit {
+        /// The directory.
+        path: PathBuf,
     },
     /// The directory is empty, and may only be lost.
     #[error(

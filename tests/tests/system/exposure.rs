@@ -127,7 +127,9 @@ fn an_empty_directory_becomes_a_cluster_once_for_each_init() {
     let serve = format!("{SERVE} --insecure");
     assert!(host.run(&serve).refusal().contains("ringlite init"));
     host.run("ringlite init data").succeeded();
-    drop(host.serve("--insecure --join 127.0.0.1:1", ""));
+    let joining = host.run(&format!("{serve} --join 127.0.0.1:1"));
+    assert!(joining.refusal().contains("once without --join"));
+    drop(host.serve("--insecure", ""));
     drop(host.serve("--insecure", ""));
     assert!(
         host.run("ringlite init data")

@@ -297,8 +297,7 @@ impl NodeSettings {
         let owner = Owner {
             node: self.node_id(),
             cluster: &self.members,
-            bootstrap_address: (!joins || ringlite_log::is_initialised(&self.data))
-                .then_some(own_address),
+            bootstrap_address: (!joins).then_some(own_address),
             needs_init: exposure != Exposure::Loopback && !is_managed,
             shards: self.shards,
             is_managed,

@@ -153,6 +153,12 @@ fn a_drop_of_the_child_resolves_its_deferred_violations() {
     assert_eq!(children(&database), 2);
     (database.execute(&format!("{violate}; DROP TABLE c; COMMIT"), ())).unwrap();
     assert_eq!(number(&database, "SELECT count(*) FROM sqlite_schema"), 1);
+
+    let unrelated = "CREATE TABLE a (id INTEGER PRIMARY KEY); INSERT INTO a VALUES (1);
+        CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED); INSERT INTO b VALUES (1)";
+    let script = format!("{unrelated}; {violate}; DROP TABLE a; DROP TABLE b; COMMIT");
+    let error = family(&node, "app", deferred).execute(&script, ());
+    assert!(error.unwrap_err().to_string().contains("FOREIGN KEY"));
 }
 
 #[test]

@@ -166,7 +166,7 @@ pub(super) fn is_exempt(
     match statement.subject() {
         // SQLite has to count the violations that disappear with the table.
         Some(Subject::DropTable(table)) if has_deferred_violations(connection) => {
-            has_children(connection, table)
+            Ok(!is_only_a_child(connection, table)?)
         }
         Some(Subject::DropTable(_) | Subject::AlterTable) => Ok(true),
         // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
@@ -192,28 +192,22 @@ fn has_deferred_violations(connection: &SessionConnection) -> bool {
     count > 0
 }
 
-/// Whether a foreign key of another table refers to it.
-fn has_children(connection: &SessionConnection, table: &TableName) -> Result<bool, Error> {
+/// Whether no foreign key refers to it, and all its parents exist. SQLite would otherwise run
+/// actions, or subtract violations that it has never counted.
+fn is_only_a_child(connection: &SessionConnection, table: &TableName) -> Result<bool, Error> {
     let (internal, schema) = (connection.internal(), quoted(&table.schema));
-    let tables = format!("SELECT name FROM {schema}.sqlite_schema WHERE type = 'table'");
-    for other in internal
-        .texts(&tables)?
-        .concat()
-        .iter()
-        .filter(|it| **it != table.name)
-    {
-        let keys = internal.texts(&format!(
-            "PRAGMA {schema}.foreign_key_list({})",
-            quoted(other)
-        ))?;
-        if keys
-            .iter()
-            .any(|key| key[2].eq_ignore_ascii_case(&table.name))
-        {
-            return Ok(true);
+    let names = format!("SELECT name FROM {schema}.sqlite_schema WHERE type = 'table'");
+    let names = internal.texts(&names)?.concat();
+    for child in &names {
+        let keys = format!("PRAGMA {schema}.foreign_key_list({})", quoted(child));
+        for key in internal.texts(&keys)? {
+            let is_parent = |name: &String| name.eq_ignore_ascii_case(&key[2]);
+            if is_parent(&table.name) || *child == table.name && !names.iter().any(is_parent) {
+                return Ok(false);
+            }
         }
     }
-    Ok(false)
+    Ok(true)
 }
 
 /// Compiles the first statement of a text, as [`Statement::prepare`] does.

@@ -13,6 +13,7 @@ __all__ = [
     "end_block",
     "end_log",
     "free_addresses",
+    "init",
     "next_log_line",
     "sqlite_version",
     "start_log",

@@ -3,7 +3,7 @@
 //! SQLite limits the depth of one expression or compound SELECT. But it joins them without a limit:
 //! through common table expressions, views, generated columns, triggers and virtual tables.
 //!
-//! Every call of SQLite that can recurse therefore runs on a [`Stack`] of known size: that of its
+//! Every call of SQLite that can recurse therefore runs on a `Stack` of known size: that of its
 //! run's coroutine, or a spare one of its thread ([`guarded`]). The *limit* is one sixteenth of
 //! that stack. Beyond the limit, SQLite's allocations fail and its authorizer denies, and after
 //! either SQLite unwinds. The rest of the stack is the margin for recursions that call neither:

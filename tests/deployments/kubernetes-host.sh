@@ -132,6 +132,7 @@ build_image() {
   for library in $(ldd "$2" /usr/bin/install | grep -oP '\s\K/\S+'); do
     cp --parents --dereference "$library" "$base"
   done
+  cp /etc/ld.so.cache "$base/etc"
   install -D "$2" "$built/ringlite/target/release/ringlite"
   install -D /dev/null "$built/ringlite/THIRD-PARTY-NOTICES"
   install -D /dev/null "$built/etc/ssl/certs/ca-certificates.crt"

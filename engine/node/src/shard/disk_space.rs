@@ -30,6 +30,8 @@ pub(super) struct DiskMonitor {
     lacks_inodes: Cell<bool>,
     /// When the space for a database was last refused, unless it has been granted since.
     refused_at: Cell<Option<Instant>>,
+    /// The number of new databases for which the file system last reported space.
+    reported_databases: Cell<u64>,
     hangs: Cell<bool>,
     slow_episodes: Cell<u64>,
     /// The leader's limit on writes, because a disk is full here or elsewhere.
@@ -53,6 +55,7 @@ impl DiskMonitor {
             is_nearly_full: Cell::new(false),
             lacks_inodes: Cell::new(false),
             refused_at: Cell::new(None),
+            reported_databases: Cell::new(0),
             hangs: Cell::new(false),
             slow_episodes: Cell::new(0),
             limit: RefCell::default(),
@@ -90,14 +93,11 @@ impl DiskMonitor {
         };
         self.replica.step(Input::DiskSpace(space));
         let by_inodes = disk.free_inodes / NEW_DATABASE_INODES;
+        (self.reported_databases).set((free_bytes / NEW_DATABASE_BYTES).min(by_inodes));
         if (self.refused_at.get()).is_some_and(|at| at.elapsed() > PROBE_INTERVAL) {
             self.probe();
         }
-        let databases = match self.refused_at.get() {
-            Some(_) => 0,
-            None => (free_bytes / NEW_DATABASE_BYTES).min(by_inodes),
-        };
-        self.replica.step(Input::SpaceForDatabases(databases));
+        self.replica.step(self.space_for_databases());
         // A full XFS has no inodes either, since it allocates them on demand.
         self.report_inodes(by_inodes == 0 && !is_full);
         self.log
@@ -127,10 +127,20 @@ impl DiskMonitor {
 
     fn probe(&self) {
         let is_refused = self.log.refuses(NEW_DATABASE_BYTES);
-        self.refused_at.set(is_refused.then(Instant::now));
-        if is_refused {
-            self.replica.push(Input::SpaceForDatabases(0));
+        let was_refused = self
+            .refused_at
+            .replace(is_refused.then(Instant::now))
+            .is_some();
+        if is_refused != was_refused {
+            self.replica.push(self.space_for_databases());
         }
+    }
+
+    fn space_for_databases(&self) -> Input {
+        Input::SpaceForDatabases(match self.refused_at.get() {
+            Some(_) => 0,
+            None => self.reported_databases.get(),
+        })
     }
 
     fn report_own_disk(&self, is_full: bool, required_bytes: u64) {

@@ -493,7 +493,8 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex, is_crowded:
             || (file.due_at(config.checkpoint_ticks_max)).is_some_and(|tick| tick <= context.now)
             || is_crowded
             // The removal of the other voter waits for this.
-            || context.raft.configuration().voter_count() == 2 && has_inherited_entries(context, state)
+            || has_inherited_entries(context, state)
+                && context.raft.configuration().voter_count() == 2
             || is_urgent(context, state)
     };
     waiting_bytes > 0 && is_due()

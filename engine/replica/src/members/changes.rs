@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use ringlite_raft::{ChangeError, FormatLevel, MemberRole, MembershipChange, NodeId};
 
+use super::lost_voter::{awaits_verification, loses_quorum};
 use super::reports::Reports;
 use super::roles::{Candidate, Presence, next_change};
-use super::secondary_shards::voter_lost_by;
 use super::{Members, managed};
 use crate::Error;
 use crate::context::Context;
@@ -180,18 +180,6 @@ fn removes_own_vote(context: &Context, wanted: &MemberRequest) -> bool {
         _ => return false,
     };
     leaves == context.raft.id() && context.raft.configuration().voter_count() > 1
-}
-
-/// Whether the voters that remain after a change could currently neither commit nor elect a leader.
-fn loses_quorum(context: &Context, change: &MembershipChange) -> bool {
-    voter_lost_by(change, &context.members()).is_some_and(|voter| !context.can_spare(voter))
-}
-
-/// Whether a change would leave this leader as the only voter while it may need pages of the other.
-pub(super) fn awaits_verification(context: &Context, change: &MembershipChange) -> bool {
-    context.unverified_up_to.is_some()
-        && context.raft.configuration().voter_count() == 2
-        && voter_lost_by(change, &context.members()).is_some_and(|it| it != context.raft.id())
 }
 
 fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Result<Step, Error> {

@@ -7,6 +7,7 @@ mod full_disks;
 mod held_requests;
 mod leadership_transfer;
 mod level;
+mod lost_voter;
 mod managed;
 mod preferred_leader;
 mod reports;

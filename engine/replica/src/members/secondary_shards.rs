@@ -12,8 +12,8 @@
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
 use super::Members;
-use super::changes::awaits_verification;
 use super::leadership_transfer::Purpose;
+use super::lost_voter::{awaits_verification, voter_lost_by};
 use super::settings::Settings;
 use crate::context::Context;
 use crate::member::Member;
@@ -303,19 +303,6 @@ fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChang
     demotions.sort_by_key(|(is_voter, _)| *is_voter);
     changes.extend(demotions.into_iter().map(|(_, change)| change));
     changes
-}
-
-/// The voter that loses its vote through a change.
-pub(super) fn voter_lost_by(change: &MembershipChange, members: &[Member]) -> Option<NodeId> {
-    let id = match change {
-        MembershipChange::Remove { id } => *id,
-        MembershipChange::SetRole { id, role } if *role != MemberRole::Voter => *id,
-        _ => return None,
-    };
-    let mut voters = members
-        .iter()
-        .filter(|member| member.role == MemberRole::Voter);
-    voters.find(|voter| voter.id == id).map(|voter| voter.id)
 }
 
 #[cfg(test)]

@@ -58,21 +58,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
         )
         .into());
     }
-    for shard in &forced {
-        if shard.place().count > 1 {
-            eprintln!("In {}:", shard.place());
-        }
-        for line in [explain(shard), explain_files(shard)].concat() {
-            eprintln!("{line}");
-        }
-    }
-    if forced[0].identity_lost() {
-        eprintln!(
-            "The node will have {} shard(s). If it had more, put their directories back first, or \
-             their databases are LOST.",
-            forced[0].place().count
-        );
-    }
+    report_losses(&forced);
     if !args.yes && !confirms("Continue?")? {
         return Err("nothing was changed: confirm on a terminal, or use --yes".into());
     }
@@ -106,6 +92,24 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
         args.directory.display(),
     ));
     Ok(())
+}
+
+fn report_losses(forced: &[ForcedRecovery]) {
+    for shard in forced {
+        if shard.place().count > 1 {
+            eprintln!("In {}:", shard.place());
+        }
+        for line in [explain(shard), explain_files(shard)].concat() {
+            eprintln!("{line}");
+        }
+    }
+    if forced[0].identity_lost() {
+        eprintln!(
+            "The node will have {} shard(s). If it had more, put their directories back first, or \
+             their databases are LOST.",
+            forced[0].place().count
+        );
+    }
 }
 
 fn explain(forced: &ForcedRecovery) -> Vec<String> {

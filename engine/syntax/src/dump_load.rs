@@ -101,7 +101,7 @@ pub fn resets_counters(sql: &str) -> bool {
 #[derive(Default)]
 pub struct DumpLoader {
     transaction: Option<Transaction>,
-    /// The tables that it has created or written since the last reset, and whether each can have a counter.
+    /// The tables created or written since the last reset, and whether each can have a counter.
     tables: BTreeMap<String, bool>,
     /// Whether a reset has left the counters of other tables.
     has_kept_counters: bool,

@@ -68,7 +68,7 @@ fn a_single_node_names_a_remedy_that_works() {
     guarded.nodes.stop(0);
     fs::rename(file_of(&guarded, 0), guarded.path().join("moved")).unwrap();
     let recovered = guarded.nodes.recover(0);
-    assert!(recovered.stderr.contains("authentication is off"));
+    assert!(recovered.stderr.contains("has full access"));
     guarded.nodes.restart(0);
     guarded.user(&["add", "root"]).succeeded();
     assert_knows_users(&guarded, 0);

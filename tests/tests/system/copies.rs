@@ -19,9 +19,7 @@ fn run_alone(nodes: &mut Nodes, sql: Option<&str>) -> usize {
     nodes.restart(number);
     wait_for_status(nodes, number, |status| status["leader"].is_object());
     if let Some(sql) = sql {
-        let mut client = Client::connect_to(&nodes.nodes[number].address).unwrap();
-        client.open("app").unwrap();
-        client.execute(sql, &[]).unwrap();
+        open_app(nodes, number).execute(sql, &[]).unwrap();
     }
     nodes.stop(number);
     number
@@ -45,8 +43,8 @@ fn copy_over(nodes: &Nodes, from: usize, to: usize) {
     assert!(copy.status().unwrap().success());
 }
 
-/// Runs a statement in `app` on the leader of a node's cluster, and returns the rows of `t`.
-fn rows_after(nodes: &Nodes, number: usize, sql: &str) -> usize {
+/// Opens `app` in a node's cluster, once the shard of that database has a leader.
+fn open_app(nodes: &Nodes, number: usize) -> Client {
     wait_for_status(nodes, number, |status| status["leader"].is_object());
     let mut client = Client::connect(
         &[nodes.nodes[number].address.clone()],
@@ -54,6 +52,12 @@ fn rows_after(nodes: &Nodes, number: usize, sql: &str) -> usize {
     )
     .unwrap();
     client.open("app").unwrap();
+    client
+}
+
+/// Runs a statement in `app` on the leader of a node's cluster, and returns the rows of `t`.
+fn rows_after(nodes: &Nodes, number: usize, sql: &str) -> usize {
+    let mut client = open_app(nodes, number);
     client.execute(sql, &[]).unwrap();
     client.query("SELECT a FROM t", &[]).unwrap().rows.len()
 }

@@ -33,7 +33,7 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version supports. `docs/FORMAT.md` describes each level.
-    pub const NEWEST: FormatLevel = FormatLevel(10);
+    pub const NEWEST: FormatLevel = FormatLevel(11);
     /// The lowest level at which this version serves clients, and that its peers must support. The
     /// levels below occur only in stored data.
     pub const OLDEST_SERVED: FormatLevel = FormatLevel(10);
@@ -45,6 +45,8 @@ impl FormatLevel {
     pub const WRITE_IDS: FormatLevel = FormatLevel(6);
     /// The level at which the log has a digest of each database's content.
     pub const CONTENT_DIGESTS: FormatLevel = FormatLevel(10);
+    /// The first level at which each database stores its own idempotency keys.
+    pub const KEY_TABLES: FormatLevel = FormatLevel(11);
 }
 
 impl std::fmt::Display for FormatLevel {

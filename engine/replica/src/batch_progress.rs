@@ -47,6 +47,11 @@ const NOT_COMMITTED: &str = "the transaction has not committed in this request, 
                              back: see the error of another of its statements";
 
 impl BatchProgress {
+    /// Whether any statement has run.
+    pub fn has_started(&self) -> bool {
+        !self.answers.is_empty() || self.from > 0
+    }
+
     /// Fails the statements of a transaction that the batch has left open. Those before it have
     /// committed, and keep their results. Returns the bytes of the new errors.
     ///

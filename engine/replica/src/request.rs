@@ -15,8 +15,8 @@ use crate::config::TICK_MS;
 use crate::positions::Positions;
 use crate::rows::{PackedRows, RowBatch, Value};
 pub use crate::session_report::{SessionCounts, SessionReport};
-use crate::writes::WriteId;
 pub use crate::writes::{Attempt, WriteTag};
+use crate::writes::{StoredKey, WriteId};
 
 /// One client's connection state on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -330,7 +330,9 @@ pub struct RecordedWork {
     pub work: Work,
     /// The id that commits with them.
     pub id: WriteId,
-    /// The progress that an earlier attempt has committed.
+    /// If set, the database stores the progress under this key, and the log has no record of it.
+    pub key: Option<StoredKey>,
+    /// The progress in the log's record of an earlier attempt.
     pub progress: Option<Vec<u8>>,
     /// Whether a statement has used state that only this session has, which prevents resumption.
     pub has_changed_session: bool,
@@ -536,8 +538,7 @@ impl Batch {
 
     /// Whether it is about to start, in a session that may have served another client.
     pub fn is_for_new_client(&self) -> bool {
-        let has_started = !self.progress.answers.is_empty() || self.progress.from > 0;
-        self.counts.is_some() || self.is_standalone && !has_started
+        self.counts.is_some() || self.is_standalone && !self.progress.has_started()
     }
 }
 

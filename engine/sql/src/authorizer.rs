@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 use column_names::ColumnNames;
 pub(super) use exposure::Exposure;
-pub(super) use policy::{Policy, vacuum_into};
+pub(super) use policy::{KEY_TABLE, Policy, vacuum_into};
 use ringlite_replica::Error;
 use ringlite_syntax::tokens::is_one_of;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
@@ -363,7 +363,10 @@ impl State {
         {
             return denied;
         }
-        match policy.decide(self.call, context) {
+        // Besides ATTACH itself, only a running VACUUM attaches a database.
+        let is_vacuum = matches!(self.call, Call::Step { .. } | Call::VacuumInto)
+            && matches!(self.observed.special, Some(Special::Attach(_)));
+        match policy.decide(self.call, is_vacuum, context) {
             Ok(authorization) => {
                 if authorization == Authorization::Allow {
                     self.note_pragma(context);

@@ -278,18 +278,9 @@ impl Recorder {
         let mut changed = (0..count).filter(|index| self.pending.borrow()[*index].log.bytes() > 0);
         changed.try_for_each(|index| {
             authorizer::nested(self.internal.connection(), || {
-                self.despite_query_only(|| self.keeping_counts(|| self.store_log(index)))
+                (self.internal).despite_query_only(|| self.keeping_counts(|| self.store_log(index)))
             })
         })
-    }
-
-    /// A transaction may switch that PRAGMA on after its writes, and still commit them.
-    fn despite_query_only(&self, write: impl FnOnce() -> Result<()>) -> Result<()> {
-        if !authorizer::settings(self.internal.connection()).is_query_only() {
-            return write();
-        }
-        let written = (self.internal.run("PRAGMA query_only = 0")).and_then(|()| write());
-        self.internal.run("PRAGMA query_only = 1").and(written)
     }
 
     fn store_log(&self, index: usize) -> Result<()> {

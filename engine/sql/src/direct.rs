@@ -226,6 +226,7 @@ impl Direct {
             work = session.record(RecordedWork {
                 work,
                 id,
+                key: None,
                 progress: None,
                 has_changed_session: false,
             });

@@ -15,8 +15,10 @@ use ringlite_runtime::printable::shorten;
 
 /// The encoded rows of one write, with their column names, may be this long.
 const ROWS_BYTES_MAX: usize = 4 << 10;
-/// Beyond this length, the further results of a batch are only counted.
-const RESULTS_BYTES_MAX: usize = 16 << 10;
+/// The same in the stored response of an idempotency key.
+const RESPONSE_ROWS_BYTES_MAX: usize = 64 << 10;
+/// If the results of a batch exceed the limit for rows by this much, further ones are only counted.
+const OTHER_RESULTS_BYTES_MAX: usize = 12 << 10;
 const MESSAGE_CHARACTERS_MAX: usize = 500;
 
 /// Progress and results start with a number that has their kind in its low bits.
@@ -94,6 +96,21 @@ pub(super) fn script(counts: Executed, point: ResumePoint) -> Vec<u8> {
     out
 }
 
+/// The progress of a batch that has finished, as a database stores it for an idempotency key.
+pub(super) fn response<'a>(results: impl IntoIterator<Item = &'a StatementResult>) -> Vec<u8> {
+    let mut encoder = BatchEncoder {
+        is_response: true,
+        ..BatchEncoder::default()
+    };
+    results.into_iter().for_each(|result| encoder.add(result));
+    encoder.append_to(begin(BATCH, Executed::default()))
+}
+
+/// Whether progress is that of a batch with statements left.
+pub(super) fn is_partial(bytes: &[u8]) -> bool {
+    take_kind(&mut split_user(bytes).1).is_some_and(|(kind, _)| kind == PARTIAL_BATCH)
+}
+
 /// Prepends the id of the write's user.
 pub(super) fn of_user(user: Option<i64>, progress: Vec<u8>) -> Vec<u8> {
     let Some(user) = user.filter(|_| !progress.is_empty()) else {
@@ -116,8 +133,10 @@ pub(super) fn split_user(bytes: &[u8]) -> (Option<i64>, &[u8]) {
 }
 
 /// Encodes the results of a batch incrementally, since each of its statements may commit.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct BatchEncoder {
+    /// Whether it keeps more rows, and the rowid of each result with rows.
+    is_response: bool,
     /// How many results it has seen.
     count: usize,
     bytes: Vec<u8>,
@@ -138,33 +157,55 @@ impl BatchEncoder {
         if matches!(&results[..], [(StatementResult::Executed(only), _)] if *only == counts) {
             return begin(BATCH_OF_ONE, counts);
         }
-        self.append_to(begin(BATCH, counts), results)
+        self.add_new(results);
+        self.append_to(begin(BATCH, counts))
     }
 
-    /// The progress of a batch with statements left.
+    /// The progress of a batch that continues at the offset `from` of its current text.
     pub(super) fn partial(
         &mut self,
         counts: Executed,
         total_changes: i64,
         progress: &BatchProgress,
+        from: usize,
     ) -> Vec<u8> {
-        let mut out = begin(PARTIAL_BATCH, counts);
+        self.add_new(&progress.answers);
         let point = ResumePoint {
-            from: progress.from,
+            from,
             parameters_used: progress.parameters_used,
             total_changes,
         };
-        put_point(&mut out, point);
-        put_number(&mut out, progress.executed.changes);
-        put_signed(&mut out, progress.executed.last_insert_rowid);
-        self.append_to(out, &progress.answers)
+        self.append_to(begin_partial(counts, point, progress.executed))
     }
 
-    fn append_to(&mut self, mut out: Vec<u8>, results: &Results) -> Vec<u8> {
+    /// The progress of a batch that continues after its current text, if that has this result.
+    pub(super) fn partial_after(
+        &mut self,
+        counts: Executed,
+        total_changes: i64,
+        progress: &BatchProgress,
+        result: &StatementResult,
+    ) -> Vec<u8> {
+        self.add_new(&progress.answers);
+        // The commit may still fail, which would change the result.
+        let mut ahead = self.clone();
+        ahead.add(result);
+        let point = ResumePoint {
+            from: 0,
+            parameters_used: 0,
+            total_changes,
+        };
+        ahead.append_to(begin_partial(counts, point, Executed::default()))
+    }
+
+    fn add_new(&mut self, results: &Results) {
         for (result, _) in &results[self.count..] {
             self.add(result);
         }
         self.count = results.len();
+    }
+
+    fn append_to(&self, mut out: Vec<u8>) -> Vec<u8> {
         out.extend_from_slice(&self.bytes);
         if self.repeats > 0 {
             put_kind(&mut out, REPEATED, self.repeats);
@@ -179,7 +220,12 @@ impl BatchEncoder {
     fn add(&mut self, result: &StatementResult) {
         let is_lost =
             matches!(result, StatementResult::Failed(error) if *error == Error::ResultLost);
-        if self.bytes.len() >= RESULTS_BYTES_MAX {
+        let rows_bytes_max = if self.is_response {
+            RESPONSE_ROWS_BYTES_MAX
+        } else {
+            ROWS_BYTES_MAX
+        };
+        if self.bytes.len() >= rows_bytes_max + OTHER_RESULTS_BYTES_MAX {
             self.omitted += 1;
             self.omits_failure |= matches!(result, StatementResult::Failed(_)) && !is_lost;
             return;
@@ -206,8 +252,11 @@ impl BatchEncoder {
                 put_signed(out, step);
             }
             (StatementResult::Rows(rows), _) => {
-                let (start, bytes_max) = (out.len(), ROWS_BYTES_MAX - self.rows_bytes);
-                put_kind(out, ROWS, 0);
+                let (start, bytes_max) = (out.len(), rows_bytes_max - self.rows_bytes);
+                put_kind(out, ROWS, self.is_response.into());
+                if self.is_response {
+                    put_signed(out, rows.last_insert_rowid);
+                }
                 match put_rows(out, &rows.columns, &rows.declared, rows.values(), bytes_max) {
                     Some(bytes) => self.rows_bytes += bytes,
                     None => {
@@ -244,7 +293,9 @@ pub(super) fn decode(mut bytes: &[u8], results_max: usize) -> Option<(Executed, 
         BATCH_OF_ONE => Progress::Batch(vec![(StatementResult::Executed(counts), 0)]),
         BATCH => {
             let mut results = take_results(from, results_max)?;
-            if let Some((StatementResult::Rows(rows), _)) = results.last_mut() {
+            if let Some((StatementResult::Rows(rows), _)) = results.last_mut()
+                && rows.last_insert_rowid == 0
+            {
                 rows.last_insert_rowid = counts.last_insert_rowid;
             }
             Progress::Batch(results)
@@ -272,7 +323,12 @@ fn take_results(from: &mut &[u8], results_max: usize) -> Option<Results> {
                 (None, 1)
             }
             REPEATED => (None, number),
-            ROWS => (Some(StatementResult::Rows(Box::new(take_rows(from)?))), 1),
+            ROWS => {
+                let rowid = if number == 0 { 0 } else { take_signed(from)? };
+                let mut rows = Box::new(take_rows(from)?);
+                rows.last_insert_rowid = rowid;
+                (Some(StatementResult::Rows(rows)), 1)
+            }
             FAILED => (Some(StatementResult::Failed(take_error(from)?)), 1),
             LOST => (Some(StatementResult::Failed(Error::ResultLost)), number),
             UNKNOWN => (Some(StatementResult::Failed(Error::OutcomeUnknown)), number),
@@ -296,6 +352,14 @@ fn begin(kind: u64, counts: Executed) -> Vec<u8> {
     let mut out = Vec::with_capacity(16);
     put_kind(&mut out, kind, counts.changes);
     put_signed(&mut out, counts.last_insert_rowid);
+    out
+}
+
+fn begin_partial(counts: Executed, point: ResumePoint, within_text: Executed) -> Vec<u8> {
+    let mut out = begin(PARTIAL_BATCH, counts);
+    put_point(&mut out, point);
+    put_number(&mut out, within_text.changes);
+    put_signed(&mut out, within_text.last_insert_rowid);
     out
 }
 

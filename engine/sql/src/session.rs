@@ -6,6 +6,7 @@
 //! - this file, which dispatches a run's work;
 //! - `pool.rs`, which joins a [`Session`] and a connection, and separates them;
 //! - `execution.rs` and `batch.rs`, for single statements, scripts, queries and batches;
+//! - `keyed_batch.rs`, for batches with an idempotency key;
 //! - `first_step.rs`, through which every statement of a client starts;
 //! - `exclusive.rs`, for threads that have the session to themselves.
 
@@ -23,6 +24,8 @@ mod exclusive;
 mod execution;
 mod exposure;
 mod first_step;
+mod key_table;
+mod keyed_batch;
 mod own_state;
 mod permissions;
 mod pool;
@@ -48,6 +51,7 @@ use cursor::Cursor;
 use deletion::Deletion;
 pub(super) use exclusive::Running;
 pub use exclusive::{ExpectedParameters, managed_transaction_error};
+use key_table::KeyTable;
 use pool::Cached;
 pub use pool::Spare;
 pub(super) use pool::{IdleSession, Pool};
@@ -102,6 +106,7 @@ pub(super) struct SqlSession {
     /// The time of its last use, unless it has dropped its caches since.
     pub(super) cached_since: Option<Instant>,
     capture: ChangeCapture,
+    keys: KeyTable,
     statements: Statements,
     // After the parts that hold statements, so that it is dropped after them.
     connection: Box<SessionConnection>,
@@ -122,6 +127,7 @@ impl SqlSession {
             serves_closures: false,
             cached_since: None,
             capture: cached.capture,
+            keys: cached.keys,
             statements: cached.statements,
             connection: cached.connection,
             session,
@@ -132,6 +138,7 @@ impl SqlSession {
         let cached = Cached {
             statements: self.statements,
             capture: self.capture,
+            keys: self.keys,
             connection: self.connection,
         };
         (self.session, cached)
@@ -206,6 +213,15 @@ impl SqlSession {
             if let Err(error) = self.end_query() {
                 return Outcome::Failed(error);
             }
+            match self.look_up_key(&work) {
+                Ok(()) => {}
+                Err(Stop::NeedsWriteLock) => return Outcome::NeedsWriteLock(work),
+                // An earlier attempt may have committed, which this error would deny.
+                Err(Stop::Failed(error)) if error.is_interrupt() => {
+                    return Outcome::Reply(Reply::Expired);
+                }
+                Err(Stop::Failed(error)) => return Outcome::Failed(error),
+            }
             let access = self.session.access.as_ref();
             let declares_types = self.session.options.declares_types;
             if let Some(outcome) =
@@ -230,7 +246,10 @@ impl SqlSession {
             Work::Abort => self.abort(),
             Work::Execute(source) => return self.execute(source),
             Work::Query { source, limit } => return self.query(source, limit),
-            Work::Batch(batch) => return self.batch(batch),
+            Work::Batch(batch) => {
+                let outcome = self.batch(batch);
+                return self.store_response(outcome);
+            }
         };
         match result {
             Ok(reply) => Outcome::Reply(reply),

@@ -310,6 +310,12 @@ impl Statement {
         !self.is_readonly() && !keeps_names && !self.explains()
     }
 
+    /// Whether it is a write that has the same effect within a transaction.
+    pub(super) fn changes_rows_or_schema(&self) -> bool {
+        self.is_write_of_rows && !self.explains()
+            || self.may_change_schema() && self.verb != Verb::Vacuum
+    }
+
     /// The permissions that it needs.
     pub(super) fn needs(&self) -> &Needs {
         &self.needs

@@ -3,6 +3,7 @@ mod extensions;
 mod hand_over;
 mod idle;
 mod interrupts;
+mod keys;
 mod read_validation;
 mod requests;
 mod schema;
@@ -38,7 +39,12 @@ fn run(sql: &mut Sql, work: Work) -> Outcome {
 }
 
 pub(super) fn connected() -> (tempfile::TempDir, Sql) {
+    connected_with(RunLimits::default())
+}
+
+fn connected_with(limits: RunLimits) -> (tempfile::TempDir, Sql) {
     let (directory, mut sql) = sql();
+    sql.set_limits(limits);
     sql.set_writable(true);
     sql.create_database(id(1), "app", PageSize::DEFAULT)
         .unwrap();
@@ -402,7 +408,11 @@ fn run_as(sql: &mut Sql, session: SessionId, work: Work) -> Outcome {
 
 /// Two sessions on one database, with the tables `t` and `log`, which counts the changes to `t`.
 fn two_sessions() -> (tempfile::TempDir, Sql) {
-    let (directory, mut sql) = connected();
+    two_sessions_with(RunLimits::default())
+}
+
+fn two_sessions_with(limits: RunLimits) -> (tempfile::TempDir, Sql) {
+    let (directory, mut sql) = connected_with(limits);
     let connect = Work::Connect {
         database: id(1),
         options: SessionOptions::default(),

@@ -316,6 +316,13 @@ impl Watch {
         }
     }
 
+    /// Lets a run that may have been stopped, or used up its time, store that outcome.
+    pub(super) fn resume_after_stop(&self) {
+        self.ends_at.store(NEVER, Ordering::Relaxed);
+        self.restart_timeout();
+        self.stop.store(0, Ordering::Relaxed);
+    }
+
     /// Sets the pauser of the run's coroutine, or null.
     pub(super) fn set_pauser(&self, pauser: *mut Pauser) {
         self.pauser.store(pauser, Ordering::Relaxed);

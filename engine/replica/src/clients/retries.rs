@@ -9,12 +9,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringlite_raft::Role;
+use ringlite_raft::{FormatLevel, Role};
 
 use super::{Admission, Clients};
+use crate::config::TICK_MS;
 use crate::context::Context;
 use crate::request::{ConnectionState, RecordedWork, Reply, RequestId, SessionId, Until, Work};
-use crate::writes::{Attempt, Lookup, Owner, WriteId, WriteTable, WriteTag};
+use crate::writes::{Attempt, Lookup, Owner, StoredKey, WriteId, WriteTable, WriteTag};
 use crate::{BusyReason, Error};
 
 /// How many writers can be fenced in one term. Beyond that, retries report an unknown outcome.
@@ -208,9 +209,18 @@ impl Clients {
             }
             return self.retries.waiting.insert(position, attempt);
         }
-        let progress = match (writes.lookup(id, tag.after), tag.attempt) {
+        let database = self
+            .sessions
+            .get(&request.session)
+            .map(|it| it.databases[0]);
+        let found = if database.is_some_and(|it| writes.is_key_from_before(id, it)) {
+            Lookup::Absent
+        } else {
+            writes.lookup(id, tag.after)
+        };
+        let progress = match (found, tag.attempt) {
             (Lookup::Found(progress), _) => Some(progress.to_vec()),
-            // A key that was evicted counts as new.
+            // A key without a record is new, unless its database has it.
             (Lookup::Absent, Attempt::Retry) | (_, Attempt::First) => None,
             (Lookup::Absent, _) => {
                 return self.respond(context, request, Ok(Reply::NotCommitted), Until::Confirmed);
@@ -254,8 +264,16 @@ impl Clients {
         let is_resumed = progress.is_some();
         let running = &mut self.retries.running;
         running.insert(request, Running { tag, is_resumed });
+        let is_stored =
+            context.format_level() >= FormatLevel::KEY_TABLES && matches!(work, Work::Batch(_));
+        let key = tag.key.filter(|_| is_stored).map(|hash| StoredKey {
+            hash,
+            clock: context.config.raft.seed,
+            clock_ms: context.now * TICK_MS,
+        });
         let recorded = RecordedWork {
             work,
+            key,
             id: tag.id(),
             progress,
             has_changed_session: false,

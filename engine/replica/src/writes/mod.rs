@@ -13,7 +13,7 @@ pub(crate) use record::Records;
 pub use table::SavedWrites;
 pub(crate) use table::{Lookup, WriteTable};
 pub(crate) use tag::Owner;
-pub use tag::{Attempt, WriteId, WriteTag};
+pub use tag::{Attempt, StoredKey, WriteId, WriteTag};
 
 /// Parses arbitrary bytes as a tag, a saved table and a payload section.
 ///

@@ -1,4 +1,5 @@
-//! The table of writes: the last record of each writer and of each idempotency key.
+//! The table of writes: the last record of each writer, and of each idempotency key from before
+//! format level 11.
 //!
 //! It is a function of the committed log, and so the same on all nodes.
 
@@ -11,6 +12,7 @@ use ringlite_raft::LogIndex;
 
 use super::record::{Name, Records, put_record, take_record};
 use super::tag::{Owner, WriteId};
+use crate::DatabaseId;
 use crate::varint::{put_number, take_number};
 
 /// The capacities, which are part of format level 6. A record counts as its progress plus
@@ -170,6 +172,12 @@ impl WriteTable {
             _ if self.start.is_some_and(is_complete) => Lookup::Absent,
             _ => Lookup::Expired,
         }
+    }
+
+    /// Whether this key was recorded for an earlier database of the same name.
+    pub(crate) fn is_key_from_before(&self, id: WriteId, database: DatabaseId) -> bool {
+        let stored = self.keys.records.get(&id.owner);
+        stored.is_some_and(|stored| stored.position.0 < database.0)
     }
 
     /// Encodes records as a section of the entry `index`. An owner that `is_in_flight` is named in

@@ -45,6 +45,17 @@ impl WriteId {
     }
 }
 
+/// An idempotency key that its database stores, with the time of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredKey {
+    /// The hash of the key and of all that it is scoped to.
+    pub hash: [u8; 16],
+    /// Identifies the leader's monotonic clock, which starts with its process.
+    pub clock: u64,
+    /// The reading of that clock.
+    pub clock_ms: u64,
+}
+
 /// One attempt of a write. [`PendingWrite::tag`](super::PendingWrite::tag) creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteTag {

@@ -16,6 +16,10 @@ use crate::pragmas::{self, PragmaVerdict};
 const RESERVED: &str = "only the node may change _ringlite_changes and _ringlite_transaction: see \
     PRAGMA capture_changes. To load a database that has them, send its file instead of a dump";
 
+/// The table with a database's idempotency keys. SQLite keeps users from taking this name, and from
+/// dropping or altering the table. Its rows have the results of other users' requests.
+pub(crate) const KEY_TABLE: &str = "sqlite_ringlite_keys";
+
 /// The restrictions of a session that follow from the node's configuration and the database.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
@@ -32,12 +36,24 @@ impl Policy {
     pub(super) fn decide(
         &self,
         call: Call,
+        is_vacuum: bool,
         context: &AuthContext<'_>,
     ) -> Result<Authorization, Denial> {
         let because = |reason: String| Err(Denial::Because(reason));
         match context.action {
             _ if call == Call::Internal => Ok(Authorization::Allow),
             _ if touches_reserved(call, context) => because(RESERVED.into()),
+            AuthAction::Read { table_name, .. }
+            | AuthAction::Insert { table_name }
+            | AuthAction::Update { table_name, .. }
+            | AuthAction::Delete { table_name }
+                if table_name.eq_ignore_ascii_case(KEY_TABLE) && !is_vacuum =>
+            {
+                because(format!(
+                    "only the node may use {KEY_TABLE}, which has the idempotency keys: skip tables \
+                     whose names begin with sqlite_"
+                ))
+            }
             AuthAction::Attach { filename } => match call {
                 Call::Prepare | Call::Internal | Call::Attach => {
                     let attachable = self.check_attachable(filename);

@@ -90,8 +90,18 @@ fn progress_is_laid_out_as_documented() {
         executed: COUNTS,
         ..BatchProgress::default()
     };
-    let partial = BatchEncoder::default().partial(COUNTS, 4, &progress);
+    let partial = BatchEncoder::default().partial(COUNTS, 4, &progress, progress.from);
     assert_eq!(partial, [23, 6, 9, 0, 8, 2, 6, 8, 2, 20]);
+}
+
+#[test]
+fn a_response_has_the_rowid_of_each_result_with_rows() {
+    let StatementResult::Rows(mut rows) = packed(&[]) else {
+        panic!("it has no rows");
+    };
+    rows.last_insert_rowid = 3;
+    let bytes = [6, 0, 9, 6, 1, 10, b'a', 24, b'I', b'N', b'T', 5];
+    assert_eq!(response([&StatementResult::Rows(rows)]), bytes);
 }
 
 #[test]
@@ -110,7 +120,10 @@ fn the_progress_of_a_huge_batch_is_bounded() {
     let mut scattered = timed((0..20_000).map(|at| inserted(at * at, 1)));
     let last = |results| {
         let (bytes, mut results) = replayed(results);
-        assert!(bytes < RESULTS_BYTES_MAX + 32 && results[9].0 == inserted(81, 1));
+        assert!(
+            bytes < ROWS_BYTES_MAX + OTHER_RESULTS_BYTES_MAX + 32
+                && results[9].0 == inserted(81, 1)
+        );
         results.pop().unwrap().0
     };
     let all_committed = scattered.clone();
@@ -151,13 +164,22 @@ proptest! {
         let (mut encoder, mut progress) = (BatchEncoder::default(), BatchProgress::default());
         for result in results {
             progress.answers.push((result, 0));
-            let bytes = encoder.partial(COUNTS, 0, &progress);
+            let bytes = encoder.partial(COUNTS, 0, &progress, progress.from);
             let Some((COUNTS, Progress::PartialBatch(_, _, restored))) = decode(&bytes, 20) else {
                 panic!("{bytes:?}");
             };
             prop_assert_eq!(&restored, &progress.answers);
             prop_assert_eq!(decode(&bytes, restored.len() - 1), None);
         }
+    }
+
+    #[test]
+    fn a_response_is_restored(mut results in prop::collection::vec(result(), 0..20), rowid: i64) {
+        if let Some(StatementResult::Rows(rows)) = results.first_mut() {
+            rows.last_insert_rowid = rowid;
+        }
+        let restored = decode(&response(&results), 20).map(|(_, progress)| progress);
+        prop_assert_eq!(restored, Some(Progress::Batch(timed(results))));
     }
 
     #[test]

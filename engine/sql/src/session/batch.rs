@@ -246,7 +246,10 @@ impl SqlSession {
         match self.reject_leftovers(batch) {
             _ if !self.in_transaction() => Ok(()),
             true => Ok(self.abort().map(drop)?),
-            false => self.control("COMMIT"),
+            false => {
+                self.store_last_progress(batch)?;
+                self.control("COMMIT")
+            }
         }
     }
 
@@ -289,11 +292,13 @@ impl SqlSession {
             let start =
                 (!self.in_transaction()).then(|| batch.progress.position(self.connection.counts()));
             let given = &all.parameters[batch.progress.parameters_used..];
+            let rest = script.continues_after(ready.end).then_some(ready.end);
             let ran = match batch.usage {
                 BatchUse::Check => self
                     .check_one(&mut ready.statement, batch)
                     .map_err(Stop::Failed),
-                _ => arrange(&ready.statement, given, &all.named)
+                _ => (self.before_keyed_statement(&ready.statement, batch, rest))
+                    .and_then(|()| arrange(&ready.statement, given, &all.named))
                     .map_err(Stop::Failed)
                     .and_then(|(parameters, taken)| {
                         let ran = self.run_one(&mut ready.statement, &parameters, batch)?;
@@ -301,6 +306,7 @@ impl SqlSession {
                         Ok(ran)
                     }),
             };
+            let ran = self.after_keyed_statement(&mut ready.statement, ran, batch, rest);
             self.put_back(ready.statement, ready.home);
             // One text can end a transaction and begin another.
             self.was_outside |= !self.in_transaction();
@@ -312,7 +318,7 @@ impl SqlSession {
             batch.progress.from = ready.end;
             // Before the next compile, which may move the run to a worker thread: a commit in
             // several databases must be captured on the event loop, and needs its record for that.
-            if script.continues_after(ready.end) {
+            if rest.is_some() {
                 self.recording.record_batch(&self.connection, batch);
                 self.continue_script()?;
             }

@@ -54,6 +54,8 @@ const CONTROLS: [&str; 7] = [
 pub(super) struct SessionConnection {
     /// The id of the statement whose implicit transaction is open.
     implicit: Cell<Option<usize>>,
+    /// Whether that transaction outlasts a statement that succeeds.
+    postpones_commit: Cell<bool>,
     /// One for each [`Control`], compiled on first use.
     controls: RefCell<[Option<Statement>; CONTROLS.len()]>,
     /// Whether it has the table that sets SQLite's own `changes()`.
@@ -93,6 +95,7 @@ impl SessionConnection {
         let tracker = Tracker::new(database.name(), environment.statement_totals.clone());
         Ok(Self {
             implicit: Cell::default(),
+            postpones_commit: Cell::default(),
             controls: RefCell::default(),
             has_counter: Cell::default(),
             environment: environment.clone(),
@@ -207,6 +210,7 @@ impl SessionConnection {
     /// SQLite does the same if it interrupts a write, or runs out of memory in one.
     pub(super) fn undo(&self, statement: &mut Statement) {
         self.joint.forbid_commits(true);
+        self.postpone_commit(false);
         drop(self.reset(statement));
         self.joint.forbid_commits(false);
         // If even this fails, the connection has been invalidated, which ends its transaction.
@@ -305,11 +309,30 @@ impl SessionConnection {
         statement: &Statement,
         error: Option<&Error>,
     ) -> Result<(), Error> {
-        if self.implicit.get() != Some(statement.id()) {
+        let commits = error.is_none_or(may_keep_changes);
+        if self.implicit.get() != Some(statement.id()) || commits && self.postpones_commit() {
             return Ok(());
         }
+        self.finish_implicit(statement, commits)
+    }
+
+    /// Sets whether each autocommit write leaves an implicit transaction open, for
+    /// [`SessionConnection::finish_implicit`].
+    pub(super) fn postpone_commit(&self, postpones: bool) {
+        self.postpones_commit.set(postpones);
+    }
+
+    pub(super) fn postpones_commit(&self) -> bool {
+        self.postpones_commit.get()
+    }
+
+    /// Commits the implicit transaction, or rolls it back.
+    pub(super) fn finish_implicit(
+        &self,
+        statement: &Statement,
+        commits: bool,
+    ) -> Result<(), Error> {
         self.implicit.set(None);
-        let commits = error.is_none_or(may_keep_changes);
         let ended = match commits && self.in_transaction() {
             true => self.commit_implicit(statement),
             false => Ok(()),
@@ -455,7 +478,7 @@ impl SessionConnection {
 /// Whether autocommit would keep the changes that a statement made before this error, as with `OR
 /// FAIL`. With any other conflict clause, SQLite has undone them already. A type error in a STRICT
 /// table has no such clause, and within a transaction SQLite does not always undo the changes.
-fn may_keep_changes(error: &Error) -> bool {
+pub(super) fn may_keep_changes(error: &Error) -> bool {
     let code = error.code();
     code & 0xff == ffi::SQLITE_CONSTRAINT && code != ffi::SQLITE_CONSTRAINT_DATATYPE
 }

@@ -304,6 +304,9 @@ fn before_step(
 ) -> Result<bool, Error> {
     let is_captured = capture.before_step(connection, statement)?;
     statistics::before_step(connection, statement)?;
+    if connection.postpones_commit() && statement.changes_rows_or_schema() {
+        connection.begin_implicit(statement)?;
+    }
     if statement.triggers_read_changes() && statement.is_write_of_rows() && !statement.explains() {
         connection.begin_implicit(statement)?;
         connection.use_own_changes()?;

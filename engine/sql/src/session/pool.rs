@@ -18,6 +18,7 @@ use ringlite_runtime::lock;
 
 use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
+use super::key_table::KeyTable;
 use super::statement_cache::Statements;
 use super::value::Session;
 use super::{SqlSession, configuration};
@@ -46,6 +47,7 @@ pub(crate) struct Pool {
 pub(super) struct Cached {
     pub(super) statements: Statements,
     pub(super) capture: ChangeCapture,
+    pub(super) keys: KeyTable,
     // After the parts that hold statements, so that it is dropped last.
     pub(super) connection: Box<SessionConnection>,
 }
@@ -124,6 +126,7 @@ impl Pool {
         Ok(Cached {
             statements: Statements::default(),
             capture: ChangeCapture::default(),
+            keys: KeyTable::default(),
             connection: Box::new(connection),
         })
     }

@@ -6,7 +6,7 @@ use ringlite_replica::{
         Source, StatementResult, Work,
     },
     rows::split_declared_types,
-    writes::WriteId,
+    writes::{StoredKey, WriteId},
 };
 
 use super::connection::SessionConnection;
@@ -24,6 +24,8 @@ const FIRST_BATCH_BYTES: usize = 256 << 10;
 /// The tagged write that a session is running.
 struct TaggedWrite {
     id: WriteId,
+    /// Set if the database stores its progress, instead of the log.
+    key: Option<StoredKey>,
     /// The progress of an earlier attempt.
     earlier: Option<Vec<u8>>,
     /// The user to record with the progress.
@@ -46,11 +48,66 @@ impl Recording {
         self.has_used_session_state = recorded.has_changed_session;
         self.write = Some(TaggedWrite {
             id: recorded.id,
+            key: recorded.key,
             earlier: recorded.progress,
             user: user_to_record(access, recorded.id),
             answers: BatchEncoder::default(),
         });
         recorded.work
+    }
+
+    /// The key under which the database stores the write's progress.
+    pub(super) fn key(&self) -> Option<StoredKey> {
+        self.write.as_ref()?.key
+    }
+
+    /// Continues from the progress that the database has stored.
+    pub(super) fn set_earlier(&mut self, progress: Vec<u8>) {
+        if let Some(write) = &mut self.write {
+            write.earlier = Some(progress);
+        }
+    }
+
+    /// Whether an earlier attempt has left nothing to run.
+    pub(super) fn is_decided(&self) -> bool {
+        let earlier = self.write.as_ref().and_then(|it| it.earlier.as_deref());
+        earlier.is_some_and(|it| !progress::is_partial(it))
+    }
+
+    /// The progress of a keyed batch that has finished with these results.
+    pub(super) fn response<'a>(
+        &self,
+        results: impl IntoIterator<Item = &'a StatementResult>,
+    ) -> Vec<u8> {
+        let user = self.write.as_ref().and_then(|write| write.user);
+        progress::of_user(user, progress::response(results))
+    }
+
+    /// The progress of a keyed batch once its current statement has ended with `result`. `rest` is
+    /// the offset of the next statement, if that is in the same text.
+    pub(super) fn progress_after(
+        &mut self,
+        connection: &SessionConnection,
+        batch: &Batch,
+        result: &StatementResult,
+        rest: Option<usize>,
+    ) -> Vec<u8> {
+        let earlier = batch.progress.answers.iter().map(|it| &it.0);
+        let is_last = earlier.len() + 1 == batch.statements.len()
+            || batch.is_transaction && matches!(result, StatementResult::Failed(_));
+        if is_last && rest.is_none() {
+            return self.response(earlier.chain([result]));
+        }
+        let Some(write) = (self.write.as_mut()).filter(|_| !self.has_used_session_state) else {
+            return Vec::new();
+        };
+        let (counts, total) = (connection.executed_counts(), connection.counts().changes.1);
+        let (answers, progress) = (&mut write.answers, &batch.progress);
+        let progress = match rest {
+            Some(from) => answers.partial(counts, total, progress, from),
+            None => answers.partial_after(counts, total, progress, result),
+        };
+        progress::of_user(write.user, progress)
     }
 
     /// Records that a statement is about to start.
@@ -68,7 +125,7 @@ impl Recording {
         work: &mut Work,
     ) -> Option<Outcome> {
         let id = self.write.as_ref().map(|write| write.id);
-        connection.watch().record_as(id);
+        (connection.watch()).record_as(id.filter(|_| self.key().is_none()));
         let earlier = self.write.as_mut()?.earlier.take()?;
         let answers_max = match work {
             Work::Batch(batch) => batch.statements.len(),
@@ -155,7 +212,8 @@ impl Recording {
                 Outcome::NeedsWriteLock(Work::Recorded(Box::new(RecordedWork {
                     work,
                     id: write.id,
-                    progress: None,
+                    key: write.key,
+                    progress: write.earlier,
                     has_changed_session: self.has_used_session_state,
                 })))
             }
@@ -191,7 +249,11 @@ impl Recording {
     pub(super) fn record_batch(&mut self, connection: &SessionConnection, batch: &Batch) {
         if let Some(TaggedWrite { user, answers, .. }) = &mut self.write {
             record_unfinished(connection, self.has_used_session_state, |counts, total| {
-                progress::of_user(*user, answers.partial(counts, total, &batch.progress))
+                let progress = &batch.progress;
+                progress::of_user(
+                    *user,
+                    answers.partial(counts, total, progress, progress.from),
+                )
             });
         }
     }

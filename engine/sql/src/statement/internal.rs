@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::{Statement, Step};
-use crate::authorizer::Call;
+use crate::authorizer::{self, Call};
 use crate::depth::GuardedDrop;
 use ringlite_changes::tables::Queries;
 
@@ -39,6 +39,16 @@ impl InternalStatements {
         let mut statement = self.prepare(sql)?;
         statement.bind(parameters)?;
         statement.run_to_end()
+    }
+
+    /// Runs `write` as if `PRAGMA query_only` were off. A transaction may switch that on after its
+    /// writes, and still commit them.
+    pub(crate) fn despite_query_only(&self, write: impl FnOnce() -> Result<()>) -> Result<()> {
+        if !authorizer::settings(&self.0).is_query_only() {
+            return write();
+        }
+        let written = self.run("PRAGMA query_only = 0").and_then(|()| write());
+        self.run("PRAGMA query_only = 1").and(written)
     }
 
     /// The result of a query for one integer. Any other result counts as 0.

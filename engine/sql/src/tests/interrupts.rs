@@ -2,20 +2,23 @@
 
 use super::*;
 
-/// Runs a statement, and stops it after this many pauses. Also returns whether it got that far.
-fn stop_after(sql: &mut Sql, statement: &str, pauses: usize) -> (Ran, bool) {
+/// Runs work, and stops it after this many pauses. Also returns whether it got that far.
+pub(super) fn stop_after(
+    sql: &mut Sql,
+    work: Work,
+    (pauses, reason): (usize, StopReason),
+) -> (Ran, bool) {
     let request = RequestId {
         session: SESSION,
         serial: 1,
     };
-    let work = Work::Execute(text(statement));
-    let mut paused = match sql.start(request, work, MayWrite::OnEventLoop) {
+    let mut paused = match sql.start(request, work, MayWrite::Anywhere) {
         Started::Left { paused, .. } => paused,
         Started::Ran(ran) => return (ran, false),
     };
     for pause in 0.. {
         if pause == pauses {
-            paused.stop(StopReason::StatementTime);
+            paused.stop(reason);
         }
         match paused.resume(Duration::ZERO) {
             Resumed::Returned(returned) => {
@@ -35,17 +38,11 @@ fn a_stopped_statement_fails_only_if_it_has_no_effect() {
         ("BEGIN IMMEDIATE", "INSERT INTO t VALUES (1); -- a comment"),
         ("BEGIN; INSERT INTO t VALUES (1)", "COMMIT"),
     ] {
-        let (_directory, mut sql) = sql();
         let limits = RunLimits {
             check_steps: 1,
             ..RunLimits::default()
         };
-        sql.set_writable(true);
-        sql.set_limits(limits);
-        sql.create_database(id(1), "app", PageSize::DEFAULT)
-            .unwrap();
-        let (database, options) = (id(1), SessionOptions::default());
-        run(&mut sql, Work::Connect { database, options });
+        let (_directory, mut sql) = connected_with(limits);
         execute(&mut sql, "CREATE TABLE t (a)");
         for pauses in 0.. {
             sql.set_limits(limits);
@@ -55,7 +52,11 @@ fn a_stopped_statement_fails_only_if_it_has_no_effect() {
                 event_loop_time: Duration::ZERO,
                 ..limits
             });
-            let (ran, was_stopped) = stop_after(&mut sql, statement, pauses);
+            let (ran, was_stopped) = stop_after(
+                &mut sql,
+                Work::Execute(text(statement)),
+                (pauses, StopReason::StatementTime),
+            );
             sql.set_limits(limits);
             let has_failed = matches!(ran.outcome, Outcome::Failed(_));
             let ends = match has_failed && statement == "COMMIT" {

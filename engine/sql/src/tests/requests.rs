@@ -4,7 +4,7 @@ use ringlite_replica::request::{Batch, BatchStatement, BatchUse, StatementResult
 
 use super::*;
 
-fn request(texts: &[&str]) -> Batch {
+pub(super) fn request(texts: &[&str]) -> Batch {
     let statement = |sql: &&str| BatchStatement {
         sql: (*sql).into(),
         ..BatchStatement::default()

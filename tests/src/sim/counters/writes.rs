@@ -78,7 +78,9 @@ impl Write {
             first: number * COUNTERS_MAX,
             is_keyed: false,
         };
-        write.is_keyed = !write.is_transaction() && random.per_mille(250);
+        let is_batch = matches!(shape, Shape::Batch | Shape::BatchTransaction);
+        let keyed_per_mille = if is_batch { 700 } else { 250 };
+        write.is_keyed = !write.is_transaction() && random.per_mille(keyed_per_mille);
         write
     }
 
@@ -138,7 +140,13 @@ impl Write {
             },
             Shape::Batch | Shape::BatchTransaction => {
                 let [a, b, c] = [0, 1, 2].map(|step| increment("main", self.first + step));
-                let statements = [format!("{a}; {b} RETURNING n"), c].map(|sql| BatchStatement {
+                let texts = if self.shape == Shape::Batch && self.first % 2 == 0 {
+                    let first = format!("BEGIN; {a}; COMMIT; VACUUM; {b} RETURNING n");
+                    [first, format!("SAVEPOINT s; {c}; RELEASE s")]
+                } else {
+                    [format!("{a}; {b} RETURNING n"), c]
+                };
+                let statements = texts.map(|sql| BatchStatement {
                     sql: sql.into(),
                     ..BatchStatement::default()
                 });

@@ -1,9 +1,17 @@
 //! `Idempotency-Key`: a client's own retry returns the first result, through any node.
 
-use ringlite_tests::nodes::Nodes;
+use std::process::Command;
+
+use ringlite::Client;
+use ringlite_tests::machine::{last_release, require_namespaces};
+use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::process;
+use ringlite_tests::small_disk::SmallDisk;
 use serde_json::{Value, json};
 
-use super::{PROGRAM, ask, ask_with, leader_and_follower, one_node, results, three_nodes, values};
+use super::{
+    PROGRAM, TIMEOUT, ask, ask_with, leader_and_follower, one_node, results, three_nodes, values,
+};
 
 const INSERT: &str = r#"["INSERT INTO t VALUES (random() % 1000) RETURNING a"]"#;
 
@@ -43,6 +51,262 @@ fn a_retry_returns_the_first_result_on_any_node_and_after_a_failover() {
     assert_eq!(count(), 3);
     let other = send(&follower, "/db/execute?database=other", "a", INSERT);
     assert_eq!(other[0]["error"], "no such table: t");
+}
+
+#[test]
+fn a_key_outlasts_many_later_ones_and_a_restart() {
+    let (_directory, mut nodes, address) = one_node();
+    results(&address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
+    let first = send(&address, "/db/execute", "a", INSERT);
+    let large = r#"["UPDATE t SET a = a RETURNING zeroblob(4000)"]"#;
+    for key in 0..400 {
+        send(&address, "/db/execute", &key.to_string(), large);
+    }
+    nodes.kill(0);
+    nodes.restart(0);
+    drop(nodes.leader());
+    assert_eq!(send(&address, "/db/execute", "a", INSERT), first);
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[1]]));
+}
+
+/// Each request runs with a key in one database, and without in another. Then its statements
+/// would succeed, or have other results.
+#[test]
+fn a_key_changes_no_response_and_its_repetition_runs_nothing() {
+    const SETUP: &str = "CREATE TABLE account (balance CHECK (balance >= 0));
+        INSERT INTO account VALUES (10); CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT);
+        CREATE TABLE child (t REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+        CREATE VIRTUAL TABLE words USING fts5 (a)";
+    const CHANGE: &str = "UPDATE account SET balance = 1000; REPLACE INTO t VALUES (77);
+        CREATE TABLE missing (a)";
+    const LOG: &str = "INSERT INTO t VALUES (NULL)";
+    const WITHDRAW: &str = "UPDATE account SET balance = balance - 50";
+    const COUNTS: &str = "SELECT last_insert_rowid(), changes(), total_changes()";
+    let requests: [&[&str]; 13] = [
+        &[WITHDRAW],
+        &[LOG, WITHDRAW],
+        &["DELETE FROM t WHERE a = 77"],
+        &["INSERT INTO missing VALUES (1)"],
+        &["INSERT INTO child VALUES (77)"],
+        &[LOG, COUNTS, "SELECT balance, zeroblob(20000) FROM account"],
+        &[LOG, "INSERT INTO words VALUES ('a'), ('b')", COUNTS],
+        &[LOG, "BEGIN", LOG, "SAVEPOINT a", COUNTS, "COMMIT", COUNTS],
+        &[LOG, "BEGIN", LOG],
+        &[LOG, "VACUUM", "PRAGMA user_version = 3", "ANALYZE"],
+        &[LOG, "CREATE TEMP TABLE u (a)"],
+        &["BEGIN", LOG, "PRAGMA query_only = 1", "COMMIT", LOG],
+        &[
+            LOG,
+            "ATTACH 'other' AS o",
+            "SELECT balance FROM o.account",
+            "DETACH o",
+        ],
+    ];
+    let (_directory, _nodes, address) = one_node();
+    results(&address, "/db/execute?database=other", &json!([SETUP]));
+    let cases = requests
+        .iter()
+        .flat_map(|it| [(it, ""), (it, "&transaction")]);
+    for (number, (request, options)) in cases.enumerate() {
+        let paths = ["keyed", "plain"].map(|it| format!("/db/request?database={it}{number}"));
+        let run_in_both = |sql| {
+            paths
+                .each_ref()
+                .map(|it| results(&address, it, &json!([sql])))
+        };
+        run_in_both(SETUP);
+        let [keyed, plain] = paths.each_ref().map(|path| format!("{path}{options}"));
+        let first = send(&address, &keyed, "a", &json!(request).to_string());
+        let expected = results(&address, &plain, &json!(request));
+        assert_eq!(first, expected, "{request:?}{options}");
+        run_in_both(CHANGE);
+        let again = send(&address, &keyed, "a", &json!(request).to_string());
+        assert_eq!(again, first, "{request:?}{options}");
+        let dumps = paths.map(|it| it.replace("request?", "backup?fmt=sql&"));
+        let [keyed, plain] = dumps.map(|it| ask(&address, "GET", &it, "").text().to_owned());
+        assert!(
+            keyed.contains("account") && keyed == plain,
+            "{keyed}{plain}"
+        );
+    }
+}
+
+#[test]
+fn a_timeout_is_recorded_but_not_a_rejection_or_a_read() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--busy-timeout", "100ms"]);
+    let address = &nodes.addresses()[0];
+    results(address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
+    let count = || send(address, "/db/request", "a", r#"["SELECT count(*) FROM t"]"#);
+    let endless = r#"["INSERT INTO t WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n
+        WHERE NOT EXISTS (SELECT * FROM t)) SELECT count(*) FROM n"]"#
+        .replace('\n', "");
+    let timed_out = send(address, "/db/execute?db_timeout=50ms", "a", &endless);
+    assert!(timed_out.to_string().contains("timeout"), "{timed_out}");
+    assert_eq!(count()[0]["values"], json!([[0]]));
+
+    let mut holder = nodes.leader();
+    holder.open("main.db").unwrap();
+    holder.execute("BEGIN IMMEDIATE", &[]).unwrap();
+    let rejected = ask_with(
+        address,
+        "POST",
+        "/db/execute",
+        "Idempotency-Key: a\r\n",
+        INSERT,
+    );
+    assert_eq!(rejected.status, 503, "{rejected:?}");
+    // A stored response needs no lock.
+    let repeat = || send(address, "/db/execute?db_timeout=50ms", "a", &endless);
+    assert_eq!(repeat(), timed_out);
+    holder.execute("COMMIT", &[]).unwrap();
+    send(address, "/db/execute", "a", INSERT);
+    assert_eq!(repeat(), timed_out);
+    assert_eq!(count()[0]["values"], json!([[1]]));
+}
+
+/// The rows of `t` after a keyed insert.
+fn rows_after_insert(address: &str, key: &str) -> Value {
+    send(address, "/db/execute", key, INSERT);
+    values(address, "SELECT count(*) FROM t")[0][0].clone()
+}
+
+#[test]
+fn keys_follow_the_backup_restore_and_drop_of_their_database() {
+    let (directory, nodes, address) = one_node();
+    let create = json!(["CREATE TABLE t (a)"]);
+    results(&address, "/db/execute", &create);
+    assert_eq!(rows_after_insert(&address, "before"), 1);
+    let backups = ["/db/backup", "/db/backup?vacuum"].map(|it| ask(&address, "GET", it, "").body);
+    assert_eq!(rows_after_insert(&address, "after"), 2);
+    for backup in backups {
+        let file = directory.path().join("backup.db");
+        std::fs::write(&file, backup).unwrap();
+        let mut restore = Command::new(PROGRAM);
+        restore
+            .args(["restore", &address, "main.db"])
+            .arg(&file)
+            .arg("--replace");
+        process::run(&mut restore, b"", TIMEOUT).succeeded();
+        assert_eq!(rows_after_insert(&address, "before"), 1);
+        assert_eq!(rows_after_insert(&address, "after"), 2);
+    }
+    nodes.leader().drop_database("main.db").unwrap();
+    results(&address, "/db/execute", &create);
+    assert_eq!(rows_after_insert(&address, "before"), 1);
+}
+
+#[test]
+fn no_statement_and_no_change_event_reveals_a_stored_response() {
+    let (_directory, nodes, address) = one_node();
+    let setup = json!(["CREATE TABLE t (a)", "PRAGMA capture_changes = '*'"]);
+    results(&address, "/db/execute", &setup);
+    let secret = r#"["INSERT INTO t VALUES (1) RETURNING 'SECRET'"]"#;
+    send(&address, "/db/execute", "a", secret);
+    for sql in [
+        "SELECT * FROM KEYS",
+        "SELECT count(*) FROM main.KEYS",
+        "CREATE VIEW v AS SELECT * FROM KEYS; SELECT * FROM v",
+        "SELECT progress FROM (SELECT 1 AS progress) FULL JOIN KEYS USING (progress)",
+        "SELECT progress FROM (SELECT 1 AS progress) RIGHT JOIN KEYS USING (progress)",
+        "SELECT progress FROM KEYS NATURAL JOIN (SELECT 1 AS id)",
+        "CREATE TABLE copy (a INTEGER PRIMARY KEY, b, c, d, e, f); INSERT INTO copy SELECT * FROM KEYS",
+        "CREATE VIRTUAL TABLE f USING fts5 (progress, content = KEYS); SELECT * FROM f",
+        "INSERT INTO KEYS VALUES (NULL, 1, 1, 1, 1, 1)",
+        "UPDATE KEYS SET time_ms = 0",
+        "DELETE FROM KEYS",
+        "DROP TABLE KEYS",
+        "ALTER TABLE KEYS RENAME TO mine",
+    ] {
+        let body = json!([sql.replace("KEYS", "SQLITE_ringlite_keys")]).to_string();
+        let answer = ask(&address, "POST", "/db/request", &body);
+        let is_denied =
+            ["only the node", "may not be", "not authorized"].map(|it| answer.text().contains(it));
+        assert!(is_denied.contains(&true), "{sql}: {}", answer.text());
+    }
+    send(&address, "/db/execute", "b", secret);
+    let mut client = nodes.leader();
+    client.open("main.db").unwrap();
+    let batches = client
+        .query("SELECT data FROM _ringlite_changes", &[])
+        .unwrap();
+    let bytes = batches.rows.concat().into_iter().filter_map(|it| match it {
+        ringlite::Value::Blob(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
+        _ => None,
+    });
+    let stream = String::from_iter(bytes);
+    assert!(!stream.is_empty() && !stream.contains("SECRET") && !stream.contains("time_ms"));
+}
+
+#[test]
+fn a_keyed_delete_works_on_a_full_disk() {
+    require_namespaces();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let _disk = SmallDisk::for_node(directory.path(), 0, 64 << 20);
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let address = &nodes.addresses()[0];
+    let run = |sql: &str| ask(address, "POST", "/db/execute", &json!([sql]).to_string());
+    run("CREATE TABLE t (a); CREATE TABLE filler (a); INSERT INTO t VALUES (1), (2)");
+    for bytes in [200_000, 5_000] {
+        let insert = format!("INSERT INTO filler VALUES (randomblob({bytes}))");
+        assert!((0..2_000).any(|_| run(&insert).text().contains("full")));
+    }
+    let delete = r#"["DELETE FROM t WHERE a = (SELECT min(a) FROM t)"]"#;
+    for _ in 0..2 {
+        let deleted = send(address, "/db/execute", "a", delete);
+        assert_eq!(deleted[0]["rows_affected"], 1, "{deleted}");
+    }
+    assert_eq!(values(address, "SELECT a FROM t"), json!([[2]]));
+}
+
+#[test]
+fn keys_hold_throughout_an_upgrade_from_the_last_release() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(&last_release(), directory.path(), &[]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let (addresses, create) = (nodes.addresses(), json!(["CREATE TABLE t (a)"]));
+    results(&addresses[0], "/db/execute", &create);
+    let mut keys = 0;
+    let mut add_a_key_and_repeat_all = || {
+        keys += 1;
+        for (address, key) in addresses
+            .iter()
+            .flat_map(|it| (0..keys).rev().map(move |key| (it, key)))
+        {
+            assert_eq!(rows_after_insert(address, &key.to_string()), keys);
+        }
+    };
+    nodes.set_program(PROGRAM);
+    for number in 0..3 {
+        add_a_key_and_repeat_all();
+        nodes.stop(number);
+        nodes.restart(number);
+        wait_until("a start", || {
+            let status = Client::connect_to(&addresses[number]).and_then(|mut it| it.status());
+            status.map_err(|error| error.to_string())
+        });
+        add_a_key_and_repeat_all();
+        wait_until("an upgraded leader", || {
+            let transfer = nodes.cluster(&["transfer", &addresses[number]]);
+            (nodes.leader().address() == addresses[number])
+                .then_some(())
+                .ok_or(transfer.stderr)
+        });
+    }
+    wait_until("the next format level", || {
+        let level = nodes.leader().status().unwrap()["format_level"].clone();
+        (level != 10).then_some(()).ok_or(String::new())
+    });
+    let large = r#"["UPDATE t SET a = a WHERE rowid = 1 RETURNING zeroblob(4000)"]"#;
+    for key in 0..400 {
+        send(&addresses[0], "/db/execute", &key.to_string(), large);
+    }
+    add_a_key_and_repeat_all();
+    nodes.leader().drop_database("main.db").unwrap();
+    results(&addresses[0], "/db/execute", &create);
+    assert_eq!(rows_after_insert(&addresses[0], "0"), 1);
 }
 
 /// Without users, any client can pose as a relaying node.

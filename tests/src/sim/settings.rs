@@ -68,7 +68,7 @@ pub(crate) struct Settings {
 fn first_format_level_max(scheme: Option<Scheme>, random: &mut Random) -> FormatLevel {
     match scheme {
         // Databases from level 9 have no digest.
-        None => random.one_of(&[FormatLevel(9), FormatLevel::NEWEST, NEXT_LEVEL]),
+        None => random.one_of(&[FormatLevel(9), FormatLevel::OLDEST_SERVED, NEXT_LEVEL]),
         Some(_) => NEXT_LEVEL,
     }
 }

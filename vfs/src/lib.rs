@@ -178,7 +178,7 @@ pub use restart::Parking;
 pub use scout::{ColdRange, Scout};
 pub use stable_copy::StableCopy;
 pub use temporary::{limit_temporary_bytes, temporary_bytes};
-pub use unnamed_file::{ScratchFile, has_spare_descriptors, temporary_files_max};
+pub use unnamed_file::{ScratchFile, has_spare_descriptors, shrink_file, temporary_files_max};
 pub use wal_index::{WAL_INDEX_BYTES_MIN, wal_index_bytes};
 pub use wal_position::WalPosition;
 

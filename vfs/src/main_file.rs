@@ -18,7 +18,7 @@ use crate::page_pool::{PagePool, PooledPage};
 use crate::page_sums::{PageSums, SumBlock, block_of, pages_of_block};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::unnamed_file::{FREED_BYTES, shrink, sync_range};
+use crate::unnamed_file::{FREED_BYTES, shrink_file, sync_range};
 
 /// The length of the header of a database file.
 const HEADER_BYTES: usize = 100;
@@ -440,7 +440,7 @@ impl MainFile {
     /// This blocks for a few seconds per GiB. A file that still has a name stays as it is.
     pub(crate) fn free(&self) -> io::Result<()> {
         match self.file.if_open() {
-            Some(file) if file.metadata()?.nlink() == 0 => shrink(&file),
+            Some(file) if file.metadata()?.nlink() == 0 => shrink_file(&file),
             _ => Ok(()),
         }
     }

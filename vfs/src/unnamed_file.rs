@@ -192,7 +192,7 @@ impl Drop for UnnamedFile {
             let permit = self.permit.take();
             // If no thread can be started, the file is freed here in one step.
             drop(spawn_aside("ringlite-free", move || {
-                (shrink(&file), permit)
+                (shrink_file(&file), permit)
             }));
         }
     }
@@ -230,7 +230,7 @@ impl ScratchFile {
 ///
 /// This blocks for a few seconds per GiB. Freeing all blocks in one step stalls log writes, for
 /// example by 0.3 s per GiB on a file system that is mounted with `discard`.
-pub(crate) fn shrink(file: &File) -> io::Result<()> {
+pub fn shrink_file(file: &File) -> io::Result<()> {
     let mut length = file.metadata()?.len();
     while length > FREED_BYTES {
         length -= FREED_BYTES;

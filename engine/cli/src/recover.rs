@@ -146,6 +146,14 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     if forced.is_spare() {
         lines.push("LOST: all writes since it became a spare.".to_owned());
     }
+    if let Some(path) = forced.unfinished_snapshot() {
+        lines.push(format!(
+            "LOST: all writes since it fell behind. It has received a snapshot, but not the \
+             entries that make it consistent, so it returns to its older copy. The snapshot's \
+             files are moved to {}. If another member is left, recover that instead.",
+            path.display()
+        ));
+    }
     if let Some(fault) = forced.fault() {
         lines.push(format!("Its log is corrupt: {fault}."));
     }

@@ -4,6 +4,8 @@
 //! The log is truncated after its last readable record. A segment of a new epoch follows, which
 //! invalidates anything after a corrupt record. It begins with a configuration whose only member is
 //! this node. Every file that is changed or invalidated is copied first.
+//!
+//! A shard whose snapshot is not consistent yet first returns to its [`Fallback`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,6 +22,7 @@ use ringlite_replica::{
 };
 
 use super::directory_lock::DirectoryLock;
+use super::fallback::{self, Fallback};
 use super::hard_state::{self, HardStateRecord};
 use super::identity::{self, Identity};
 use super::manifest;
@@ -44,7 +47,9 @@ pub struct ForcedRecovery {
     missing: Vec<DatabaseFile>,
     /// Both copies of the hard state were corrupt.
     votes_lost: bool,
-    _lock: DirectoryLock,
+    /// Set if the plan describes a fallback instead of the shard's present files.
+    rollback: Option<Fallback>,
+    lock: DirectoryLock,
 }
 
 /// The result of recovering one shard.
@@ -136,6 +141,7 @@ impl ForcedRecovery {
     ) -> Result<Self, StorageError> {
         let owner = identity.owner_of_files(number);
         let directory = ShardDirectory::new(root, owner).among(identity.shards);
+        fallback::finish_rollback(&directory.path())?;
         let newest = hard_state::copies(&directory.path()).into_iter().flatten();
         let is_own = |it: &HardStateRecord| {
             (it.cluster, it.incarnation) == (owner.cluster, owner.incarnation)
@@ -147,7 +153,7 @@ impl ForcedRecovery {
             ..HardStateRecord::default()
         });
         let recovered = directory.read(hard_state)?;
-        Ok(Self {
+        let plan = Self {
             ended: lost_drops(&recovered)?,
             missing: missing_files(&directory, &recovered)?,
             directory,
@@ -155,7 +161,55 @@ impl ForcedRecovery {
             configuration: recovered.configuration()?,
             recovered,
             votes_lost: newest.is_none(),
-            _lock: lock,
+            rollback: None,
+            lock,
+        };
+        plan.or_fallback()
+    }
+
+    /// Plans with the shard's fallback instead, if its snapshot is not consistent yet. The members
+    /// stay those of the newer log.
+    fn or_fallback(self) -> Result<Self, StorageError> {
+        let is_needed = |it: &Fallback| {
+            it.is_whole() && (self.last() < it.until() || !self.unfinished_databases().is_empty())
+        };
+        let Some(fallback) = Fallback::find(&self.directory.path()).filter(is_needed) else {
+            return Ok(self);
+        };
+        let directory = self.directory.in_fallback(&fallback);
+        let recovered = match directory.read(fallback::without_mark(self.recovered.hard_state)) {
+            Ok(recovered) => recovered,
+            Err(error) => {
+                let path = fallback.path();
+                let what = format!("to recover without {}, remove it: {error}", path.display());
+                return Err(impossible(self.directory.data(), what));
+            }
+        };
+        Ok(Self {
+            ended: lost_drops(&recovered)?,
+            missing: missing_files(&directory, &recovered)?,
+            directory,
+            recovered,
+            rollback: Some(fallback),
+            ..self
+        })
+    }
+
+    /// If the shard returns to its state before a snapshot: where that snapshot's files are moved.
+    pub fn unfinished_snapshot(&self) -> Option<PathBuf> {
+        self.rollback.as_ref().map(Fallback::destination)
+    }
+
+    /// Returns to the fallback, if that is planned.
+    fn roll_back(self) -> Result<Self, StorageError> {
+        let Some(fallback) = &self.rollback else {
+            return Ok(self);
+        };
+        fallback.roll_back()?;
+        let (root, number) = (self.directory.data(), self.place().number);
+        Ok(Self {
+            configuration: self.configuration,
+            ..Self::plan_shard(root, &self.identity, number, self.lock)?
         })
     }
 
@@ -225,14 +279,23 @@ impl ForcedRecovery {
         !is_lost && self.fault().is_none() && has_whole_databases
     }
 
-    /// Checks that the node was not overwriting its database files.
+    /// The databases that the node was overwriting, or whose snapshot needs entries that it has not
+    /// received.
+    fn unfinished_databases(&self) -> BTreeSet<&str> {
+        let manifest = &self.recovered.manifest;
+        let kept = manifest.databases.iter();
+        let kept = kept.filter(|file| self.missing.iter().all(|at| at.id != file.id));
+        let copied = self.torn().filter(|it| it.target <= manifest.owed);
+        let unfinished = kept.filter(|it| it.is_incomplete).chain(copied);
+        unfinished.map(|it| it.name.as_str()).collect()
+    }
+
+    /// Checks that the node had finished fetching its databases.
     ///
     /// # Errors
-    /// It was, so that a file may mix the pages of several states.
+    /// It had not, so that a file may mix the pages of several states.
     pub fn require_complete_files(&self) -> Result<(), StorageError> {
-        let kept = self.recovered.manifest.databases.iter();
-        let kept = kept.filter(|file| self.missing.iter().all(|at| at.id != file.id));
-        let names = Vec::from_iter(kept.filter(|it| it.is_incomplete).map(|it| &it.name));
+        let names = Vec::from_iter(self.unfinished_databases());
         if names.is_empty() {
             return Ok(());
         }
@@ -322,7 +385,8 @@ impl ForcedRecovery {
         let has_whole_log = self.owed().is_none() && self.recovered.reject_corruption().is_ok();
         let identity = &self.identity;
         let may_start = identity.gave_way.is_none() && identity.pending_recovery.is_none();
-        others.is_empty() && self.is_intact() && has_whole_log && may_start
+        let is_usable = self.rollback.is_none() && self.is_intact() && has_whole_log;
+        others.is_empty() && is_usable && may_start
     }
 
     /// Recovers all shards, and then records in the identity that the node is a new cluster. `done`
@@ -349,7 +413,7 @@ impl ForcedRecovery {
         Hint::PeerHomes.save(&root, &BTreeMap::<u64, u32>::new())?;
         for (number, shard) in shards.into_iter().enumerate() {
             let place = shard.place();
-            let outcome = shard.apply_alone(kept[number].clone());
+            let outcome = (shard.roll_back()).and_then(|it| it.apply_alone(kept[number].clone()));
             // The later shards are unchanged.
             done(
                 place,
@@ -394,11 +458,10 @@ impl ForcedRecovery {
     /// `after`. Returns the identity that completes the recovery once it is saved. Until then this
     /// can be repeated.
     pub(super) fn apply_with_members(
-        mut self,
+        self,
         members: Vec<Member>,
         after: Term,
     ) -> Result<Identity, StorageError> {
-        self.recovered.hard_state.term = self.recovered.hard_state.term.max(after);
         let (root, identity) = (self.directory.data().to_owned(), self.identity.clone());
         let mut settings =
             ClusterSettings::decode(self.configuration.settings()).unwrap_or_default();
@@ -410,7 +473,9 @@ impl ForcedRecovery {
             .with_format_level(level)
             .with_settings(settings.encode());
         let kept = Self::keep_copies_of_all(std::slice::from_ref(&self))?.remove(0);
-        self.apply(&configuration, kept)?;
+        let mut plan = self.roll_back()?;
+        plan.recovered.hard_state.term = plan.recovered.hard_state.term.max(after);
+        plan.apply(&configuration, kept)?;
         seceded(&root, identity)
     }
 
@@ -620,8 +685,9 @@ impl ForcedRecovery {
     /// Copies every file that the recovery changes or invalidates.
     fn keep_copies(&self, kept: &Path) -> Result<(), StorageError> {
         let root = self.directory.data();
-        let mut files = vec![root.join("identity"), self.directory.hard_state()];
-        files.extend(self.directory.manifests());
+        let present = ShardDirectory::new(root, self.directory.owner());
+        let mut files = vec![root.join("identity"), present.hard_state()];
+        files.extend(present.manifests());
         if self.fault().is_some() {
             let all = self.recovered.lacks_base();
             let last = self.recovered.log().records.last();

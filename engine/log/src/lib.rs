@@ -21,6 +21,7 @@
 //! DATA/shard-K/reserve-*       space that is reserved for a full disk
 //! DATA/shard-K/databases/NAME  the databases
 //! DATA/shard-K/snapshot/       an incoming snapshot
+//! DATA/shard-K/fallback-*/     the state that a snapshot has replaced, until that is consistent
 //! ```
 //!
 //! K is the number of a shard. A node without `--shards` has only shard 0.
@@ -39,6 +40,7 @@ mod direct_file;
 mod directory;
 mod directory_lock;
 mod dropped_names;
+mod fallback;
 pub mod forced_recovery;
 mod hard_state;
 mod hints;
@@ -71,6 +73,7 @@ use std::path::{Path, PathBuf};
 pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init};
 pub use directory_lock::{DirectoryLock, stays_in_use};
+pub use fallback::Fallback;
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;

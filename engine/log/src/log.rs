@@ -243,15 +243,18 @@ impl Log {
     }
 
     /// Replaces the log with an empty one that begins at `start`, and continues in that segment.
-    /// The old segments are reused or removed in the background.
+    /// The old segments are reused or removed in the background, unless they are kept.
     ///
     /// The manifest must durably record `start` before this is called.
-    pub(super) fn replace(&self, start: LogStart) {
+    pub(super) fn replace(&self, start: LogStart, keeps_segments: bool) {
         let mut state = self.state.borrow_mut();
         state.start = start;
         state.records = VecDeque::new();
         for segment in std::mem::take(&mut state.segments) {
-            self.release_segment(&mut state, segment);
+            match keeps_segments {
+                true => _ = state.unreusable.remove(&segment),
+                false => self.release_segment(&mut state, segment),
+            }
         }
         state.segments.push_back(start.segment);
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ringlite_raft::{NodeId, RecordIdentity};
 use ringlite_replica::{SHARDS_MAX, ShardPlace};
 
+use super::fallback::{self, Fallback};
 pub use super::hard_state::{COPY_BYTES as HARD_STATE_COPY_BYTES, HardStateRecord};
 pub use super::level_tracker::LevelTracker;
 pub use super::manifest::{LogStart, Manifest, Stamp, encode as encode_manifest};
@@ -23,6 +24,8 @@ pub struct ShardDirectory {
     owner: RecordIdentity,
     /// The number of the node's shards, if it is known.
     shards: Option<u32>,
+    /// The directory that takes its place, for reading a fallback.
+    fallback: Option<PathBuf>,
 }
 
 impl ShardDirectory {
@@ -32,6 +35,7 @@ impl ShardDirectory {
             data: data.to_owned(),
             owner,
             shards: None,
+            fallback: None,
         }
     }
 
@@ -39,6 +43,15 @@ impl ShardDirectory {
     pub(super) fn among(self, shards: u32) -> Self {
         let shards = Some(shards);
         Self { shards, ..self }
+    }
+
+    /// The same shard as it was before a snapshot.
+    pub(super) fn in_fallback(&self, fallback: &Fallback) -> Self {
+        let fallback = Some(fallback.path());
+        Self {
+            fallback,
+            ..self.clone()
+        }
     }
 
     /// The data directory that contains it.
@@ -53,7 +66,7 @@ impl ShardDirectory {
 
     /// The directory itself.
     pub fn path(&self) -> PathBuf {
-        path_in(&self.data, self.owner.shard)
+        (self.fallback.clone()).unwrap_or_else(|| path_in(&self.data, self.owner.shard))
     }
 
     /// The file of the hard state.
@@ -68,7 +81,7 @@ impl ShardDirectory {
 
     /// The directory of the segments.
     pub fn log(&self) -> PathBuf {
-        log_in(&self.data, self.owner.shard)
+        self.path().join("log")
     }
 
     /// The file of a segment.
@@ -98,6 +111,7 @@ impl ShardDirectory {
     /// # Errors
     /// The directory cannot be used, or its log is corrupt and no other node can have a copy.
     pub fn recover(&self, node: NodeId, alone: bool) -> Result<Recovered, StorageError> {
+        fallback::finish_rollback(&self.path())?;
         let path = self.hard_state();
         let Some(hard_state) = hard_state::load(&self.path())? else {
             // `ringlite recover` cannot help without a manifest.

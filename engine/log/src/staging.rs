@@ -23,8 +23,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use ringlite_raft::LogIndex;
 use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
+use super::fallback::Fallback;
 use super::manifest::{self, Manifest, Stamp};
 use super::{StorageError, segment};
 use ringlite_runtime::whole_file::WholeFile;
@@ -194,14 +196,40 @@ impl StagingArea {
         }
     }
 
-    /// Renames the staged files to the databases that `manifest` lists, and removes all other
-    /// databases. Incomplete ones keep the files that they have. The manifest must be durable with
-    /// `installs` set, and no database may be open. It is safe to call again after an interruption.
-    /// The result is durable on return.
+    /// The state that a snapshot has replaced, if the shard still has it.
+    pub fn fallback(&self) -> Option<Fallback> {
+        Fallback::find(&self.shard)
+    }
+
+    /// Precedes the switch. With `until`, the shard's present state becomes a [`Fallback`], unless
+    /// it has one already, has no databases, or lacks the space. Returns whether it does. Its log
+    /// and its databases must then be left to [`StagingArea::install`].
+    ///
+    /// # Errors
+    /// A file system error.
+    pub fn prepare_fallback(&self, until: Option<LogIndex>) -> Result<bool, StorageError> {
+        let directory = self.directory();
+        let discard = || Fallback::find(&directory).map_or(Ok(()), |it| it.remove());
+        discard()?;
+        match until.map_or(Ok(false), |it| {
+            Fallback::prepare(&self.shard, &directory, it)
+        }) {
+            Err(error) if ringlite_vfs::is_disk_full(&error) => discard().map(|()| false),
+            kept => kept.map_err(|it| StorageError::io("keep the old files of", &self.shard, it)),
+        }
+    }
+
+    /// Renames the staged files to the databases that `manifest` lists. The old files go to a
+    /// prepared fallback, or are removed. Incomplete databases keep the files that they have. The
+    /// manifest must be durable with `installs` set, and no database may be open. It is safe to
+    /// call again after an interruption. The result is durable on return.
     ///
     /// # Errors
     /// A file is neither staged nor installed, or the file system reports an error.
     pub fn install(&self, manifest: &Manifest) -> Result<(), StorageError> {
+        if let Some(prepared) = Fallback::find(&self.directory()) {
+            prepared.fill(&self.shard, manifest)?;
+        }
         let databases = self.databases();
         let failed =
             |operation, path: &Path, source| Err(StorageError::io(operation, path, source));

@@ -79,6 +79,8 @@ struct Replacement {
     file: ManifestFile,
     /// The new manifest. The writer fills in the start of the log.
     manifest: Manifest,
+    /// Whether the old segments belong to a fallback.
+    keeps_segments: bool,
     done: flume::Sender<(ManifestFile, Manifest)>,
 }
 
@@ -148,12 +150,14 @@ impl LogWriter {
         base: EntryId,
         file: ManifestFile,
         manifest: Manifest,
+        keeps_segments: bool,
     ) -> (ManifestFile, Manifest) {
         let (done, replaced) = flume::bounded(1);
         self.push(Job::Replace(Box::new(Replacement {
             base,
             file,
             manifest,
+            keeps_segments,
             done,
         })));
         self.flush();
@@ -617,6 +621,7 @@ impl Task {
             base,
             mut file,
             mut manifest,
+            keeps_segments,
             done,
         } = replacement;
         let number = self.segment.insert(self.supply.take().await?).number;
@@ -632,7 +637,7 @@ impl Task {
         };
         file.save(&manifest).await?;
         segment::unstage(self.log.directory(), number).await?;
-        self.log.replace(manifest.log);
+        self.log.replace(manifest.log, keeps_segments);
         self.level = LevelTracker::new(&manifest.configuration);
         self.last = base;
         self.shared.durable.set(base.index);

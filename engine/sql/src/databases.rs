@@ -375,6 +375,15 @@ impl Sql {
         removed.filter_map(Result::transpose).collect()
     }
 
+    /// Closes all databases, and leaves their files.
+    pub fn close_databases(&mut self) -> Result<(), VfsError> {
+        for (id, database) in std::mem::take(&mut self.databases) {
+            self.vfs.close(database.name());
+            self.remove_database(id)?;
+        }
+        Ok(())
+    }
+
     /// The directory of the database files.
     pub fn directory(&self) -> &Path {
         &self.directory

@@ -82,6 +82,7 @@ mod startup;
 mod statement_statistics;
 mod superseded;
 mod surface;
+mod survivors;
 mod syscalls;
 mod temporary_files;
 mod tidy;

@@ -294,7 +294,7 @@ fn write_steps(nodes: &Nodes, steps: i64) {
 }
 
 /// Up to which entry the first database of a node is in its file, by its manifest (docs/FORMAT.md).
-fn filed(data: &Path) -> u64 {
+pub(super) fn filed(data: &Path) -> u64 {
     let manifest = std::fs::read(data.join("shard-0/manifest.a")).unwrap();
     let configuration_bytes = u32::from_le_bytes(manifest[76..80].try_into().unwrap());
     let at = 96 + configuration_bytes as usize + 8;

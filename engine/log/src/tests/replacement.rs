@@ -37,7 +37,7 @@ async fn replace(run: &mut Run, directory: &DataDirectory) {
         installs: true,
         ..Manifest::default()
     };
-    let (file, manifest) = run.writer.replace_log(BASE, file, manifest).await;
+    let (file, manifest) = run.writer.replace_log(BASE, file, manifest, false).await;
     assert_eq!((manifest.log.base, manifest.installs), (BASE, true));
     assert_eq!(run.log.start(), manifest.log);
     run.manifest_file = file;

@@ -179,16 +179,24 @@ impl Shard {
         }
         let shard = Rc::clone(self);
         executor::spawn(async move {
+            let keeps_files = match shard.snapshot_receiver.begin_install().await {
+                Ok(keeps_files) => keeps_files,
+                Err(error) => return shard.halt(format!("cannot install a snapshot: {error}")),
+            };
             let replace_databases = |manifest: &Manifest| {
                 shard.readers.replace_all();
                 shard.watches.end(None);
-                let removed = (shard.sql.borrow_mut()).remove_databases(&manifest.databases);
-                free_in_background(removed?);
+                let mut sql = shard.sql.borrow_mut();
+                match keeps_files {
+                    true => sql.close_databases()?,
+                    false => free_in_background(sql.remove_databases(&manifest.databases)?),
+                }
                 Ok(shard.snapshot_receiver.area().install(manifest)?)
             };
-            let manifest = &shard.manifest;
-            let installed = manifest.install_snapshot(head, &shard.writer, replace_databases);
+            let (manifest, writer) = (&shard.manifest, &shard.writer);
+            let installed = manifest.install_snapshot(head, writer, keeps_files, replace_databases);
             installed.await;
+            shard.snapshot_receiver.end_install();
         })
         .detach();
     }

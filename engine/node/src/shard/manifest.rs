@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringlite_log::{Log, LogStart, LogWriter, Manifest, ManifestFile};
 use ringlite_raft::{Configuration, LogIndex};
 use ringlite_replica::writes::SavedWrites;
-use ringlite_replica::{DatabaseFile, DatabaseId, Input, SnapshotHead};
+use ringlite_replica::{DatabaseFile, DatabaseId, Input, Replica, SnapshotHead};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
 
@@ -22,6 +22,8 @@ pub(super) struct ManifestStore {
     unsynced: RefCell<Vec<DatabaseId>>,
     /// The start of the log according to the last saved manifest.
     log_start: Cell<LogStart>,
+    /// Whether that manifest lists an incomplete file.
+    lists_incomplete_file: Cell<bool>,
     log: Rc<Log>,
     replica: ReplicaHandle,
     halt: Halt,
@@ -38,10 +40,15 @@ impl ManifestStore {
             file: RefCell::new(Some(file)),
             unsynced: RefCell::default(),
             log_start: Cell::new(log.start()),
+            lists_incomplete_file: Cell::new(replica.with(Replica::has_incomplete_file)),
             log: Rc::clone(log),
             replica: replica.clone(),
             halt: halt.clone(),
         })
+    }
+
+    pub(super) fn lists_incomplete_file(&self) -> bool {
+        self.lists_incomplete_file.get()
     }
 
     pub(super) fn sync_before_next_save(&self, database: DatabaseId) {
@@ -93,6 +100,7 @@ impl ManifestStore {
         &self,
         head: SnapshotHead,
         writer: &LogWriter,
+        keeps_log: bool,
         replace_databases: impl FnOnce(&Manifest) -> Result<(), Box<dyn std::error::Error>>,
     ) {
         let file = self.take_file();
@@ -106,7 +114,9 @@ impl ManifestStore {
             databases: head.databases,
             writes: head.writes,
         };
-        let (file, mut manifest) = writer.replace_log(head.base, file, manifest).await;
+        let (file, mut manifest) = writer
+            .replace_log(head.base, file, manifest, keeps_log)
+            .await;
         self.log_start.set(manifest.log);
         if let Err(error) = replace_databases(&manifest) {
             return self
@@ -144,12 +154,14 @@ impl ManifestStore {
         manifest: &Manifest,
         databases: Arc<Vec<DatabaseFile>>,
     ) -> bool {
+        let lists_incomplete_file = databases.iter().any(|it| it.is_incomplete);
         if let Err(error) = file.save_with(manifest, databases).await {
             self.halt
                 .raise(format!("cannot save the manifest: {error}"));
             return false;
         }
         self.file.replace(Some(file));
+        self.lists_incomplete_file.set(lists_incomplete_file);
         self.log_start.set(manifest.log);
         true
     }

@@ -83,7 +83,7 @@ use ringlite_replica::{
 };
 use scouts::Scouts;
 pub(crate) use snapshots::SNAPSHOT_RATE_DEFAULT;
-use snapshots::{SnapshotReceiver, SnapshotSender};
+use snapshots::{Retention, SnapshotReceiver, SnapshotSender};
 use users::UsersDatabase;
 use watches::Watches;
 
@@ -195,6 +195,8 @@ impl Shard {
         let (sql, peers, log) = (Rc::new(RefCell::new(sql)), Rc::new(peers), disk.log);
         let readers = Arc::clone(&shards.at(place).readers);
         let times = CommitTimes::new(disk.writer.stages());
+        let manifest = ManifestStore::new(disk.manifest, &log, &replica, &halt);
+        let retention = Retention::new(disk.staging, &manifest, &replica);
         Ok(Rc::new(Self {
             waiters: RefCell::default(),
             sessions_opened: Cell::new(0),
@@ -208,7 +210,7 @@ impl Shard {
             watches: Watches::default(),
             users: UsersDatabase::new(&replica, &sql, &peers, &shards, &halt),
             writer: disk.writer,
-            manifest: ManifestStore::new(disk.manifest, &log, &replica, &halt),
+            manifest,
             checkpoints: Checkpoints::new(place, &log, &times.checkpoint_writes, &replica, &halt),
             times,
             memory_warning: MemoryWarning::default(),
@@ -222,7 +224,7 @@ impl Shard {
             duplicates: DuplicateDetector::new(&peers, &shards, &halt),
             moves: Moves::default(),
             snapshot_sender: SnapshotSender::new(rate, &replica, &sql, &peers),
-            snapshot_receiver: SnapshotReceiver::new(disk.staging, &replica, &peers, &shards),
+            snapshot_receiver: SnapshotReceiver::new(retention, &replica, &peers, &shards),
             driver,
             replica,
             activity,

@@ -8,6 +8,7 @@ mod arrival;
 mod departure;
 mod local_blocks;
 mod receiver;
+mod retention;
 mod sender;
 mod shortage;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub use arrival::{Arrival, Progress};
 pub use departure::{Departure, Slice};
 pub use local_blocks::BLOCKS_AHEAD_MAX;
 pub(super) use receiver::SnapshotReceiver;
+pub(super) use retention::Retention;
 pub use ringlite_peers::frame::delta::{BlockHash, Delta};
 pub use ringlite_peers::frame::{Frame, FrameError};
 pub(super) use sender::SnapshotSender;

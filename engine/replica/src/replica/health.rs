@@ -56,6 +56,11 @@ impl Replica {
         self.context.raft.has_been_member()
     }
 
+    /// Whether this node's disk is nearly full, or has no space for the next new database.
+    pub fn lacks_space(&self) -> bool {
+        !self.context.disk_space.is_free() || self.context.waits_for_space()
+    }
+
     pub(super) fn disk_measured(&mut self, measured: DiskSpace) {
         let space = self.databases.usable_space(&self.context, measured);
         self.databases.watch_full_disk(&self.context);

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_replica::SnapshotHead;
+use ringlite_replica::{DatabaseFile, SnapshotHead};
 
 use super::local_blocks::LocalBlocks;
 use ringlite_log::{Position, StagedFile, Staging, StagingArea, StorageError};
@@ -18,6 +18,7 @@ pub struct Arrival {
     staging: Staging,
     received_bytes: u64,
     own: LocalBlocks,
+    consistent_from: Option<LogIndex>,
 }
 
 /// The result of processing a frame.
@@ -55,6 +56,7 @@ impl Arrival {
             staging,
             received_bytes: 0,
             own: LocalBlocks::new(area.databases(), blocks_ahead),
+            consistent_from: None,
         };
         let frames = arrival.with_hashes(Some(response));
         Ok((arrival, frames))
@@ -129,13 +131,23 @@ impl Arrival {
         self.staging.save().map_err(Error::other)
     }
 
-    fn final_head(&self, targets: Vec<LogIndex>) -> SnapshotHead {
+    /// For a complete snapshot that is not usable by itself: the last entry that it needs.
+    pub fn consistent_from(&self) -> Option<LogIndex> {
+        self.consistent_from
+    }
+
+    fn final_head(&mut self, targets: Vec<LogIndex>) -> SnapshotHead {
         let mut head = self.head.clone();
         for (file, target) in head.databases.iter_mut().zip(targets) {
             file.target = file.target.max(target);
         }
         // A database whose file was announced and not sent was dropped, as the log will confirm.
-        (head.databases).retain(|file| file.is_incomplete || self.staging.has(file.id.0.0));
+        let is_gone = |it: &mut DatabaseFile| !it.is_incomplete && !self.staging.has(it.id.0.0);
+        let gone = Vec::from_iter(head.databases.extract_if(.., is_gone));
+        // If a restore has replaced it, only the log has its successor.
+        let files = head.databases.iter();
+        let files = files.filter(|it| it.is_incomplete || it.target > it.applied);
+        self.consistent_from = files.chain(&gone).map(|it| it.target).max();
         head
     }
 }

@@ -12,6 +12,7 @@ use ringlite_vfs::Disk;
 use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::bytes_in;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
+use super::retention::Retention;
 use super::shortage::{Shortage, databases_of};
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
@@ -95,6 +96,9 @@ pub(in crate::shard) struct SnapshotReceiver {
     /// The outcome of an installation, until the connection's task takes it.
     outcome: RefCell<Option<SnapshotOutcome>>,
     finished: Signal,
+    retention: Rc<Retention>,
+    /// How long the snapshot that has arrived last needs a fallback.
+    fallback_until: Cell<Option<LogIndex>>,
     /// Set after an attempt has filled the disk.
     shortage: RefCell<Option<Shortage>>,
     /// Set while offers are rejected for lack of space: the base of the first one, and its time.
@@ -107,15 +111,17 @@ pub(in crate::shard) struct SnapshotReceiver {
 
 impl SnapshotReceiver {
     pub(in crate::shard) fn new(
-        area: StagingArea,
+        retention: Rc<Retention>,
         replica: &ReplicaHandle,
         peers: &Peers,
         shards: &Shards,
     ) -> Self {
         Self {
-            staging: Rc::new(StagingLock::new(area)),
+            staging: Rc::new(StagingLock::new(retention.area().clone())),
             outcome: RefCell::default(),
             finished: Signal::default(),
+            retention,
+            fallback_until: Cell::new(None),
             shortage: RefCell::default(),
             lacks_space: Cell::new(None),
             place: peers.place(),
@@ -127,6 +133,18 @@ impl SnapshotReceiver {
 
     pub(in crate::shard) fn area(&self) -> &StagingArea {
         &self.staging.area
+    }
+
+    /// Precedes the installation of the snapshot that has arrived. Returns whether the present
+    /// files are kept as a fallback.
+    pub(in crate::shard) async fn begin_install(&self) -> std::result::Result<bool, StorageError> {
+        self.retention
+            .begin_install(self.fallback_until.get())
+            .await
+    }
+
+    pub(in crate::shard) fn end_install(&self) {
+        self.retention.end_install();
     }
 
     /// Discards the data that was received before this node's start, unless its transfer is resumed
@@ -179,6 +197,9 @@ impl SnapshotReceiver {
             false if can_overwrite() => Frame::NoSpace,
             _ => refused("the member's disk has no space for a snapshot"),
         };
+        if self.retention.give_up().await {
+            return Ok(Some(refused("the member is freeing space for a snapshot")));
+        }
         self.note_lack_of_space(head.base.index);
         clear(self.area().clone()).await.map(|()| Some(refusal))
     }
@@ -206,6 +227,7 @@ impl SnapshotReceiver {
             self.shards.end_overwrite(self.place.number);
         }
         self.report_lack_of_space();
+        self.retention.tick();
     }
 
     /// The warning stays until the member has caught up, by whichever means.
@@ -343,6 +365,8 @@ async fn receive_offered(
         debug!("cannot save the position of the incoming snapshot: {error}");
     }
     let head = arrived?;
+    let until = arrival.arrival.as_ref().and_then(Arrival::consistent_from);
+    (receiver.fallback_until).set(until.filter(|_| !head.overwrites));
     match receiver.install(head).await {
         SnapshotOutcome::Installed => Ok(()),
         SnapshotOutcome::NotNeeded => clear(area).await,

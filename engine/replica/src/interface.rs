@@ -194,6 +194,11 @@ pub enum Input {
         /// The database.
         database: DatabaseId,
     },
+    /// All pages of all databases were read since this request, and are intact.
+    FilesVerified {
+        /// The [`requested_verification`](crate::Replica::requested_verification).
+        request: u64,
+    },
     /// This node's disk has failed a [`DatabaseEffect::WriteRestore`].
     RestoreFailed {
         /// The restore.

@@ -58,7 +58,23 @@ impl Cluster {
             };
             self.nodes[at].running().repair = repair;
             self.scan_file(at);
+            self.verify_files(at);
         }
+    }
+
+    /// Reads all files for a membership change, after a random delay.
+    fn verify_files(&mut self, at: usize) -> Option<()> {
+        let process = self.nodes[at].process.as_ref()?;
+        let request = process.replica().requested_verification()?;
+        self.random.per_mille(100).then_some(())?;
+        for database in process.replica().databases() {
+            let check = check(process, database.id, 1)?;
+            check.report();
+            check.damaged().is_empty().then_some(())?;
+        }
+        let process = self.nodes[at].running();
+        process.answer(Input::FilesVerified { request });
+        Some(())
     }
 
     /// Reads a file that waits for its first digest, after a random delay.

@@ -328,6 +328,33 @@ fn the_last_voter_repairs_a_patched_page_before_the_others_leave() {
     );
 }
 
+/// Nothing reads or changes the page, and the node knows nothing of it after its restart.
+#[test]
+fn the_last_voter_repairs_any_page_before_the_only_other_copy_leaves() {
+    for role in ["standby", "voter"] {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+        let other = nodes.join();
+        nodes.wait_for_roles([1, 1, 0]);
+        let addresses = nodes.addresses();
+        run(&nodes, FILL);
+        nodes.assert_identical(ROTTEN);
+        nodes.stop(0);
+        spoil_page(&nodes.nodes[0].data, 4);
+        nodes.restart(0);
+        // The standby has this only once it is connected again.
+        let mut client = nodes.leader();
+        client.open(SOUND).unwrap();
+        nodes.assert_identical(SOUND);
+        (nodes.cluster(&["assign", &addresses[other], role])).succeeded();
+        nodes.cluster(&["remove", &addresses[other]]).succeeded();
+        nodes.kill(other);
+        let mut client = nodes.leader();
+        client.open(ROTTEN).unwrap();
+        assert_eq!(scene::integer(&mut client, "SELECT sum(v) FROM t"), 999 * 5);
+    }
+}
+
 #[test]
 fn the_warning_about_a_corrupt_page_ends_with_that_page() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -69,6 +69,8 @@ pub(super) struct Repairs {
     repairs_wrong_files: Cell<bool>,
     /// Whether the task that scans files for their first digests is running.
     scans_for_digests: Cell<bool>,
+    /// Whether the task that scans them for a membership change is running.
+    verifies_files: Cell<bool>,
     /// The rate limit of each, which is that of snapshots.
     bytes_per_second: u64,
     replica: ReplicaHandle,
@@ -93,6 +95,7 @@ impl Repairs {
             saved: RefCell::default(),
             repairs_wrong_files: Cell::new(false),
             scans_for_digests: Cell::new(false),
+            verifies_files: Cell::new(false),
             bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),
             sql: Rc::clone(sql),
@@ -126,6 +129,11 @@ impl Repairs {
         if !self.scans_for_digests.get() && !self.replica.with(Replica::files_to_scan).is_empty() {
             self.scans_for_digests.set(true);
             executor::spawn(Rc::clone(self).scan_for_digests()).detach();
+        }
+        if let Some(request) = self.replica.with(Replica::requested_verification)
+            && !self.verifies_files.replace(true)
+        {
+            executor::spawn(Rc::clone(self).verify_files(request)).detach();
         }
     }
 

@@ -14,6 +14,15 @@ use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Raft, Role, Term};
 use crate::log_window::LogWindow;
 use crate::{Config, DiskSpace, Effect};
 
+/// A leader's scan of all its pages, before it gives up another member's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verification {
+    /// The runtime has been scanning since this tick.
+    Requested(u64),
+    /// It has found all pages intact, and ended at this tick.
+    Passed(u64),
+}
+
 /// The environment in which the parts of a replica work.
 pub(crate) struct Context {
     pub(crate) config: Config,
@@ -30,9 +39,8 @@ pub(crate) struct Context {
     pub(crate) impaired_leader: Option<(Term, u64)>,
     /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
     pub(crate) is_flushing: bool,
-    /// While a leader's files may have corrupt bases: the last entry of earlier leaders. See
-    /// `databases/unverified.rs`.
-    pub(crate) unverified_up_to: Option<LogIndex>,
+    /// The scan that a membership change waits for. It ends with the term or the configuration.
+    pub(crate) verification: Option<Verification>,
     /// The state of this node's disk.
     pub(crate) disk_space: DiskSpace,
     /// What is left of the last [`Input::SpaceForDatabases`](crate::Input::SpaceForDatabases).
@@ -53,7 +61,7 @@ impl Context {
             serving: false,
             impaired_leader: None,
             is_flushing: false,
-            unverified_up_to: None,
+            verification: None,
             disk_space: DiskSpace::default(),
             space_for_databases: u64::MAX,
             effects: VecDeque::new(),

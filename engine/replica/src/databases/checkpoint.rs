@@ -19,7 +19,6 @@ use std::sync::Arc;
 use ringlite_raft::LogIndex;
 
 use super::pacing::Start;
-use super::unverified::has_inherited_entries;
 use super::{DatabaseState, Databases};
 use crate::context::Context;
 use crate::log_window::LogWindow;
@@ -492,9 +491,6 @@ fn is_due(context: &Context, state: &DatabaseState, bound: LogIndex, is_crowded:
             || state.retained_bytes() >= state.wal_bytes_due(config)
             || (file.due_at(config.checkpoint_ticks_max)).is_some_and(|tick| tick <= context.now)
             || is_crowded
-            // The removal of the other voter waits for this.
-            || has_inherited_entries(context, state)
-                && context.raft.configuration().voter_count() == 2
             || is_urgent(context, state)
     };
     waiting_bytes > 0 && is_due()

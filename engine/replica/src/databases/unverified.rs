@@ -2,21 +2,12 @@
 //!
 //! A lagging member with an intact base may be the only one that can rebuild such a page, and needs
 //! the patches for that. So the log is retained for it until the page is repaired, up to a limit.
-//!
-//! A leader has read the bases of its own patches, but not those of earlier leaders. It does not
-//! become the only voter before checkpoints have verified those, and corrupt ones are repaired.
 
 use ringlite_raft::LogIndex;
 
-use super::catalogue::DatabaseState;
 use super::{Databases, FileStatus};
 use crate::context::Context;
 use crate::{DatabaseEffect, DatabaseId};
-
-/// Whether this leader's file lacks entries of an earlier leader.
-pub(super) fn has_inherited_entries(context: &Context, state: &DatabaseState) -> bool {
-    (state.file.oldest_end()).is_some_and(|oldest| Some(oldest) <= context.unverified_up_to)
-}
 
 impl Databases {
     pub(crate) fn note_unverified_pages(&mut self, id: DatabaseId, has_any: bool) {
@@ -28,12 +19,6 @@ impl Databases {
     /// On each tick: has such pages repaired, unless later entries or the repair of a wrong file
     /// may still complete them.
     pub(crate) fn watch_unverified_pages(&self, context: &mut Context) {
-        let is_unverified = |state: &DatabaseState| {
-            state.file.has_unverified_pages || has_inherited_entries(context, state)
-        };
-        let mut states = self.catalogue.active().chain(self.catalogue.queued());
-        context.unverified_up_to = (states.any(|(_, it)| is_unverified(it)))
-            .then(|| context.unverified_up_to.unwrap_or_default());
         for (database, state) in self.catalogue.active() {
             if state.file.has_unverified_pages
                 && state.file.applied >= state.file.first_target

@@ -147,7 +147,8 @@ table! {
     87 ShardsLagging "the first shard has applied the change, but others have not yet: leave the \
         node running until `ringlite cluster status ADDR` reports that all shards follow",
     88 PagesUnverified "the remaining voter has not verified or repaired its pages yet: leave both \
-        nodes running. If its status reports corrupt pages, restore or drop that database first",
+        nodes running, and try again. If its status reports corrupt pages, restore or drop that \
+        database first",
     // The node.
     100 Starting "the node is starting, or waiting for the other members to form its cluster",
     101 WrongPasswords "too many different wrong passwords came from this address",

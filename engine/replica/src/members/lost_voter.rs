@@ -1,9 +1,12 @@
-//! Whether the cluster can do without the voter that a membership change removes or demotes.
+//! Whether the cluster can do without the member that a change removes or demotes.
 
 use ringlite_raft::{MemberRole, MembershipChange, NodeId};
 
-use crate::context::Context;
+use crate::context::{Context, Verification};
 use crate::member::Member;
+
+/// How long a scan counts. It may outlast its request, which an operator then has to repeat.
+const VERIFIED_TICKS: u64 = 10 * 60 * 1_000 / crate::TICK_MS;
 
 /// The voter that loses its vote through a change.
 pub(super) fn voter_lost_by(change: &MembershipChange, members: &[Member]) -> Option<NodeId> {
@@ -23,9 +26,34 @@ pub(super) fn loses_quorum(context: &Context, change: &MembershipChange) -> bool
     voter_lost_by(change, &context.members()).is_some_and(|voter| !context.can_spare(voter))
 }
 
-/// Whether a change would leave this leader as the only voter while it may need pages of the other.
-pub(super) fn awaits_verification(context: &Context, change: &MembershipChange) -> bool {
-    context.unverified_up_to.is_some()
-        && context.raft.configuration().voter_count() == 2
-        && voter_lost_by(change, &context.members()).is_some_and(|it| it != context.raft.id())
+/// Whether a change has to wait until this leader has read all its pages and repaired the corrupt
+/// ones, because it takes away a copy and leaves no other voter. If so, it requests that scan.
+pub(super) fn awaits_verification(context: &mut Context, change: &MembershipChange) -> bool {
+    if !takes_copy_from_last_voter(context, change) {
+        return false;
+    }
+    match context.verification {
+        Some(Verification::Passed(at)) if context.now < at + VERIFIED_TICKS => return false,
+        Some(Verification::Requested(_)) => {}
+        _ => context.verification = Some(Verification::Requested(context.now)),
+    }
+    true
+}
+
+fn takes_copy_from_last_voter(context: &Context, change: &MembershipChange) -> bool {
+    let members = context.members();
+    if let Some(voter) = voter_lost_by(change, &members) {
+        return voter != context.raft.id() && context.raft.configuration().voter_count() == 2;
+    }
+    let (MembershipChange::Remove { id }
+    | MembershipChange::SetRole {
+        id,
+        role: MemberRole::Spare,
+    }) = change
+    else {
+        return false;
+    };
+    // An unreachable standby could supply nothing, and must not delay its replacement.
+    let is_standby = (members.iter()).any(|it| it.id == *id && it.role == MemberRole::Standby);
+    is_standby && context.is_sole_voter() && !context.is_silent(*id)
 }

@@ -4,6 +4,7 @@
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
 use super::Replica;
+use crate::context::Verification;
 use crate::members::{Progress, Purpose, TransferProgress, WantedTransfer, successor_timed_out};
 use crate::request::{MemberRequest, Reply, RequestId, Until};
 use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
@@ -24,7 +25,6 @@ impl Replica {
 
     pub(super) fn start_serving(&mut self) {
         self.context.serving = true;
-        self.context.unverified_up_to = Some(self.context.applied);
         self.context
             .effects
             .push_back(DatabaseEffect::SetWritable(true).into());
@@ -37,7 +37,7 @@ impl Replica {
     /// back.
     fn step_down(&mut self) {
         self.context.serving = false;
-        self.context.unverified_up_to = None;
+        self.context.verification = None;
         let changed = self.forget_clients(&self.context.not_leader());
         self.context
             .effects
@@ -65,6 +65,26 @@ impl Replica {
         self.context
             .raft
             .step(ringlite_raft::Input::PeerLost { peer });
+    }
+
+    pub(super) fn configuration_changed(&mut self) {
+        self.context.verification = None;
+        self.publish_members();
+    }
+
+    /// While a membership change waits for a scan of all pages: the request, for
+    /// [`Input::FilesVerified`](crate::Input::FilesVerified).
+    pub fn requested_verification(&self) -> Option<u64> {
+        match self.context.verification? {
+            Verification::Requested(at) => Some(at),
+            Verification::Passed(_) => None,
+        }
+    }
+
+    pub(super) fn files_verified(&mut self, request: u64) {
+        if self.requested_verification() == Some(request) {
+            self.context.verification = Some(Verification::Passed(self.context.now));
+        }
     }
 
     /// Reports the current members to the runtime, which connects to them.

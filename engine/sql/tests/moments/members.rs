@@ -309,3 +309,48 @@ fn a_member_stays_a_standby_until_no_other_shard_needs_its_vote() {
         assert_eq!(node.reply(request_input), Ok(Reply::Done));
     }
 }
+
+/// A leader whose only other member is node 2, a voter.
+fn leader_of_two() -> TestNode {
+    let (mut node, _) = TestNode::leading(|config| config.member_wait_ticks = 500);
+    let removed = request_members(&mut node, MemberRequest::Remove { id: NodeId(3) });
+    assert_eq!(await_reply(&mut node, removed), Ok(Reply::Done));
+    node
+}
+
+fn await_reply(node: &mut TestNode, request: RequestId) -> Result<Reply, Error> {
+    while node.answer(request).is_none() {
+        node.commit_all();
+        node.handle_inputs([Input::Tick]);
+        node.confirm();
+    }
+    node.reply(request)
+}
+
+#[test]
+fn the_second_to_last_voter_leaves_only_once_the_last_has_verified_its_files() {
+    let mut node = leader_of_two();
+    let remove = |node: &mut TestNode| {
+        let request = request_members(node, MemberRequest::Remove { id: NodeId(2) });
+        await_reply(node, request)
+    };
+    let error = remove(&mut node).unwrap_err();
+    assert!(error.to_string().contains("has not verified"), "{error}");
+    let request = node.replica().requested_verification().unwrap();
+    let earlier = request.wrapping_sub(1);
+    node.handle_inputs([Input::FilesVerified { request: earlier }]);
+    remove(&mut node).unwrap_err();
+    node.handle_inputs([Input::FilesVerified { request }]);
+    assert_eq!(remove(&mut node), Ok(Reply::Done));
+}
+
+/// The other voter may be declining because its files are damaged.
+#[test]
+fn a_leader_keeps_its_vote_if_the_only_other_voter_does_not_take_over() {
+    let mut node = leader_of_two();
+    let removed = request_members(&mut node, MemberRequest::Remove { id: NodeId(1) });
+    let error = await_reply(&mut node, removed).unwrap_err();
+    assert!(error.to_string().contains("has not verified"), "{error}");
+    assert!(is_asked_to_campaign(&node));
+    assert_eq!(node.replica().members().len(), 2);
+}

@@ -1,5 +1,6 @@
 //! Slowly reads all database files, to find corrupt pages before another copy fails too. A file
-//! without a digest is first read once at a higher rate.
+//! without a digest is first read once at a higher rate, as are all files before the cluster
+//! shrinks to one voter.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -16,6 +17,8 @@ const FIRST_DELAY: Duration = Duration::from_secs(20);
 const BACKGROUND_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Each file has a fixed cost, which would keep a node with thousands of small ones busy.
 const FILE_PAUSE: Duration = Duration::from_secs(1);
+/// How often a verification checks whether a repair has ended.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a pass is this many times as long as the pass, but at least ten minutes.
 const PASS_PAUSE_FACTOR: u32 = 9;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(600);
@@ -44,6 +47,26 @@ impl Repairs {
             }
         }
         self.scans_for_digests.set(false);
+    }
+
+    /// Scans all files for a membership change. One with a corrupt page is scanned again after its
+    /// repair.
+    pub(super) async fn verify_files(self: Rc<Self>, request: u64) {
+        let is_requested = || {
+            self.replica.with(Replica::requested_verification) == Some(request)
+                && !self.halt.is_raised()
+        };
+        let is_wanted = |id| is_requested() && self.replica.with(|it| it.has_database(id));
+        let databases = self.replica.with(Replica::databases).into_iter();
+        for id in Box::<[_]>::from_iter(databases.map(|status| status.id)) {
+            while is_wanted(id) && self.scan_file(id, self.bytes_per_second).await.is_none() {
+                executor::sleep(REPAIR_POLL_INTERVAL).await;
+            }
+        }
+        if is_requested() {
+            self.replica.push(Input::FilesVerified { request });
+        }
+        self.verifies_files.set(false);
     }
 
     /// Returns `None` unless all pages were read and are intact, and the file is still the same.

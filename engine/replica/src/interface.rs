@@ -412,6 +412,9 @@ pub enum Effect {
         /// The reason that they report.
         reason: StopReason,
     },
+    /// A database is about to be created. If its space cannot be allocated, respond with
+    /// [`Input::SpaceForDatabases`] before the next iteration.
+    ProbeSpace,
     /// Compact the log.
     CompactLog {
         /// The last entry that is no longer needed.

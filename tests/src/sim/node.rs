@@ -611,8 +611,8 @@ impl Node {
                 self.links = members.iter().map(|member| member.id).collect();
             }
             Effect::EndIdle { session, why, .. } => process.end_idle(session, why),
-            // Nobody reads for long on other threads here.
-            Effect::EndReads { .. } => {}
+            // Nobody reads for long on other threads here, and there are no quotas.
+            Effect::EndReads { .. } | Effect::ProbeSpace => {}
             Effect::CompactLog { up_to } => {
                 self.tally.count(Kind::LogCut);
                 self.cut = Some(up_to);

@@ -365,6 +365,33 @@ fn a_used_up_quota_fails_the_creation_of_a_database() {
     });
 }
 
+/// The member gets the creations one by one, or together after a pause.
+#[test]
+fn a_follower_with_a_used_up_quota_waits_to_create_a_database() {
+    for is_absent in [false, true] {
+        let mut site = Site::start_on(2, &[], |directory, node| {
+            let kind = [FileSystem::Memory, FileSystem::Btrfs][node];
+            SmallDisk::for_node_with(directory, node, 8 * DISK_BYTES, kind)
+        });
+        site.nodes.assert_identical(DATABASE);
+        match is_absent {
+            true => site.nodes.signal(1, rustix::process::Signal::STOP),
+            false => site.disks[1].set_quota(Some(1 << 20)),
+        }
+        for name in ["first", "second"] {
+            site.nodes.leader().open(name).unwrap();
+        }
+        if is_absent {
+            site.disks[1].set_quota(Some(1 << 20));
+            site.nodes.signal(1, rustix::process::Signal::CONT);
+        }
+        wait_for_impairment(&site);
+        assert!(!site.nodes.has_exited(1), "{}", site.nodes.words(1));
+        site.disks[1].set_quota(None);
+        site.nodes.assert_identical("second");
+    }
+}
+
 #[test]
 fn many_databases_with_pending_growth_stay_writable_and_one_can_be_dropped() {
     let mut site = Site::start(1);

@@ -125,14 +125,14 @@ impl DiskMonitor {
         }
     }
 
-    fn probe(&self) {
+    pub(super) fn probe(&self) {
         let is_refused = self.log.refuses(NEW_DATABASE_BYTES);
         let was_refused = self
             .refused_at
             .replace(is_refused.then(Instant::now))
             .is_some();
         if is_refused != was_refused {
-            self.replica.push(self.space_for_databases());
+            self.replica.step(self.space_for_databases());
         }
     }
 

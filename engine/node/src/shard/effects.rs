@@ -78,6 +78,7 @@ impl Shard {
                 ticks,
                 reason,
             } => self.readers.end_reads(database, time_of(ticks), reason),
+            Effect::ProbeSpace => self.disk.probe(),
             Effect::CompactLog { up_to } => self.manifest.compact_log(up_to),
             Effect::SetMembers { members } => self.set_members(&members),
             Effect::SendSnapshot { to, head } => self.snapshot_sender.start(to, head),

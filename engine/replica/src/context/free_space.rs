@@ -1,9 +1,19 @@
 //! Queries about the free space on the members' disks.
 
-use ringlite_raft::{EntryKind, Input as ToRaft, LogIndex, NodeId};
+use ringlite_raft::{Entry, EntryKind, Input as ToRaft, LogIndex, NodeId, Raft};
 
 use super::Context;
-use crate::{DiskSpace, Error, payload};
+use crate::{DiskSpace, Effect, Error, payload};
+
+fn creates_database(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Data && payload::creates_database(&entry.payload)
+}
+
+pub(super) fn last_uncommitted_creation(raft: &Raft) -> LogIndex {
+    let mut uncommitted = (raft.commit().next().0..=raft.last().0).map(LogIndex);
+    let last = uncommitted.rfind(|index| raft.entry(*index).is_some_and(creates_database));
+    last.unwrap_or_default()
+}
 
 impl Context {
     /// See [`DiskSpace::log_budget_bytes`].
@@ -91,12 +101,36 @@ impl Context {
 
     /// Whether the next committed entry cannot be applied until there is space for its files.
     pub(crate) fn waits_for_space(&self) -> bool {
-        self.space_for_databases == 0
-            && !self.serving
+        self.space_for_databases == 0 && self.creates_database_next()
+    }
+
+    fn creates_database_next(&self) -> bool {
+        !self.serving
             && self.applied < self.raft.commit()
-            && self.raft.entry(self.applied.next()).is_some_and(|entry| {
-                entry.kind == EntryKind::Data && payload::creates_database(&entry.payload)
-            })
+            && (self.raft.entry(self.applied.next())).is_some_and(creates_database)
+    }
+
+    /// Has the space for the next entry allocated on trial, once, if it creates a database: a file
+    /// system may report free space to a node that has used up its quota. Returns whether the entry
+    /// has to wait for that until the next iteration.
+    pub(crate) fn probes_space(&mut self) -> bool {
+        let is_due = self.probed <= self.applied && self.creates_database_next();
+        if is_due {
+            self.probed = self.applied.next();
+            self.effects.push_back(Effect::ProbeSpace);
+        }
+        is_due
+    }
+
+    /// Notes the creations that Raft is about to write to the log.
+    pub(crate) fn note_creations(&mut self, effects: &[ringlite_raft::Effect]) {
+        for effect in effects {
+            if let ringlite_raft::Effect::Append { entries, .. } = effect
+                && let Some(entry) = entries.iter().rfind(|entry| creates_database(entry))
+            {
+                self.last_creation = self.last_creation.max(entry.index);
+            }
+        }
     }
 
     /// The commit index up to which the next start may replay the log. A replay cannot wait for
@@ -105,7 +139,10 @@ impl Context {
     pub(crate) fn replayable_commit(&self) -> LogIndex {
         if self.serving {
             self.raft.commit()
-        } else if self.space_for_databases == 0 || !self.disk_space.is_free() {
+        } else if self.space_for_databases == 0
+            || self.last_creation > self.applied
+            || !self.disk_space.is_free()
+        {
             self.applied
         } else if self.config.shared_wal_bytes.is_some() {
             self.raft.commit().min(self.applied.next())

@@ -45,6 +45,10 @@ pub(crate) struct Context {
     pub(crate) disk_space: DiskSpace,
     /// What is left of the last [`Input::SpaceForDatabases`](crate::Input::SpaceForDatabases).
     pub(crate) space_for_databases: u64,
+    /// No entry of the log after this index creates a database.
+    pub(crate) last_creation: LogIndex,
+    /// The last entry for which there was an [`Effect::ProbeSpace`].
+    pub(crate) probed: LogIndex,
     /// The effects that the runtime has yet to perform, in order.
     pub(crate) effects: VecDeque<Effect>,
 }
@@ -53,6 +57,8 @@ impl Context {
     pub(crate) fn new(config: Config, raft: Raft, applied: LogIndex) -> Self {
         Self {
             log_window: LogWindow::new(config.log_window_bytes, config.log_held_bytes_max),
+            last_creation: free_space::last_uncommitted_creation(&raft),
+            probed: LogIndex::ZERO,
             config,
             raft,
             now: 0,

@@ -75,6 +75,10 @@ impl Replica {
                 self.databases.note_apply_backlog(has_backlog);
                 return;
             }
+            if self.context.probes_space() {
+                self.applies_later = true;
+                return;
+            }
             let Some(bytes) = self.apply_next() else {
                 return;
             };

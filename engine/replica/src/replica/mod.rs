@@ -327,6 +327,7 @@ impl Replica {
             .request_read_index(&mut self.context);
         self.forward_reads(unserved);
         let effects = self.context.raft.take_effects();
+        self.context.note_creations(&effects);
         let mut commits = commits_to_record(&effects, self.context.replayable_commit());
         let follows = !self.leading && self.context.raft.role() == Role::Follower;
         self.applies_later |= follows && appends_entries(&effects);

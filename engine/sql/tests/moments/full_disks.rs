@@ -128,9 +128,8 @@ fn uncommitted_creations_count_against_the_space_for_databases() {
     assert!(error.contains("no inodes for a new database"), "{error}");
 }
 
-/// A new leader that has no space for the database `a`, whose creation is committed.
-fn leader_without_space_for_a_database() -> TestNode {
-    let mut node = TestNode::new(|_| ());
+/// Node 2 sends the committed creation of the database `a`.
+fn creation() -> Input {
     let (name, page_size) = ("a".into(), PageSize::DEFAULT);
     let append = Message::Append {
         term: Term(1),
@@ -144,7 +143,22 @@ fn leader_without_space_for_a_database() -> TestNode {
             payload: encode_act(&DatabaseAct::Create { name, page_size }),
         }],
     };
-    node.handle_inputs([Input::SpaceForDatabases(0), receive(2, append)]);
+    receive(2, append)
+}
+
+/// A replay could not wait for the space.
+#[test]
+fn a_follower_records_no_creation_as_committed_before_it_has_applied_it() {
+    let mut node = TestNode::new(|_| ());
+    node.handle_inputs([creation()]);
+    assert!(node.replica().find_database("a").is_some());
+    assert_eq!(node.appends[0].commit, LogIndex::ZERO);
+}
+
+/// A new leader that has no space for the database `a`, whose creation is committed.
+fn leader_without_space_for_a_database() -> TestNode {
+    let mut node = TestNode::new(|_| ());
+    node.handle_inputs([Input::SpaceForDatabases(0), creation()]);
     node.be_elected();
     node.commit_all();
     assert!(node.replica().find_database("a").is_none());

@@ -34,7 +34,6 @@ use ringlite_raft::{Entry, EntryId, EntryKind, LogIndex, Message, Term};
 use ringlite_replica::payload::{DatabaseAct, encode_act};
 use ringlite_replica::request::{Reply, Request, RequestId, RowLimit, SessionId, Source, Work};
 use ringlite_replica::{Error, Input};
-use ringlite_vfs::PageSize;
 use test_node::{TestNode, heartbeat_reply, next_leader_begins, receive, sql_request};
 
 const INSERT: &str = "INSERT INTO t VALUES (NULL, 'x')";
@@ -93,18 +92,21 @@ fn a_leader_that_was_rolled_back_and_leads_again_answers_reads() {
     assert!(matches!(node.reply(read), Ok(Reply::Rows(batch)) if batch.rows.is_empty()));
 }
 
+/// An entry that needs no disk space.
+fn drop_entry(index: u64, term: u64) -> Entry {
+    let database = ringlite_replica::DatabaseId(LogIndex(99));
+    Entry {
+        term: Term(term),
+        index: LogIndex(index),
+        kind: EntryKind::Data,
+        payload: encode_act(&DatabaseAct::Drop { database }),
+    }
+}
+
 #[test]
 fn a_follower_starts_to_write_new_entries_before_it_applies_committed_ones() {
     let mut node = TestNode::new(|_| ());
-    let create = |index| Entry {
-        term: Term(1),
-        index: LogIndex(index),
-        kind: EntryKind::Data,
-        payload: encode_act(&DatabaseAct::Create {
-            name: format!("database-{index}"),
-            page_size: PageSize::DEFAULT,
-        }),
-    };
+    let entry = |index| drop_entry(index, 1);
     let append = |prev: u64, commit, entries| {
         let message = Message::Append {
             term: Term(1),
@@ -118,15 +120,14 @@ fn a_follower_starts_to_write_new_entries_before_it_applies_committed_ones() {
         };
         receive(2, message)
     };
-    node.iterate_once([append(0, 0, vec![create(1)])]);
-    let has_work = node.iterate_once([append(1, 1, vec![create(2)])]);
+    node.iterate_once([append(0, 0, vec![entry(1)])]);
+    let has_work = node.iterate_once([append(1, 1, vec![entry(2)])]);
     assert_eq!(node.appends.len(), 2);
     assert!(has_work);
     assert_eq!(node.replica().status().applied, LogIndex(0));
     // The next iteration applies it first.
     node.iterate_once([]);
     assert_eq!(node.replica().status().applied, LogIndex(1));
-    assert!(node.replica().find_database("database-1").is_some());
     // With no entries to write, it is applied immediately.
     assert!(!node.iterate_once([append(2, 2, vec![])]));
     assert_eq!(node.replica().status().applied, LogIndex(2));
@@ -135,15 +136,6 @@ fn a_follower_starts_to_write_new_entries_before_it_applies_committed_ones() {
 #[test]
 fn records_truncated_in_their_iteration_do_not_carry_its_commit_index() {
     let mut node = TestNode::new(|_| ());
-    let entry = |index, term, name: &str| Entry {
-        term: Term(term),
-        index: LogIndex(index),
-        kind: EntryKind::Data,
-        payload: encode_act(&DatabaseAct::Create {
-            name: name.to_owned(),
-            page_size: PageSize::DEFAULT,
-        }),
-    };
     let append = |from, prev_index, commit, entries: Vec<Entry>| {
         let term = entries[0].term;
         let message = Message::Append {
@@ -160,15 +152,15 @@ fn records_truncated_in_their_iteration_do_not_carry_its_commit_index() {
     };
     // A node that has stalled finds the messages of two leaders.
     node.handle_inputs([
-        append(2, 0, 0, vec![entry(1, 1, "a"), entry(2, 1, "b")]),
-        append(3, 1, 2, vec![entry(2, 2, "c")]),
+        append(2, 0, 0, vec![drop_entry(1, 1), drop_entry(2, 1)]),
+        append(3, 1, 2, vec![drop_entry(2, 2)]),
     ]);
     let commits: Vec<_> = node
         .appends
         .iter()
         .map(|append| (append.entries.len(), append.commit.0))
         .collect();
-    // With 2 in the first append, a crash between the two would make "b" a committed entry.
+    // With 2 in the first append, a crash between the two would commit the truncated entry.
     assert_eq!(commits, [(2, 1), (1, 2)]);
 }
 

@@ -271,6 +271,7 @@ impl TestNode {
             Effect::SetMembers { .. }
             | Effect::EndIdle { .. }
             | Effect::EndReads { .. }
+            | Effect::ProbeSpace
             | Effect::CompactLog { .. } => {}
             Effect::ReadEntries { .. } | Effect::Halt { .. } => panic!("{effect:?}"),
             effect => {

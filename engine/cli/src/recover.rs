@@ -58,7 +58,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
         )
         .into());
     }
-    report_losses(&forced);
+    report_losses(&forced)?;
     if !args.yes && !confirms("Continue?")? {
         return Err("nothing was changed: confirm on a terminal, or use --yes".into());
     }
@@ -94,12 +94,12 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     Ok(())
 }
 
-fn report_losses(forced: &[ForcedRecovery]) {
+fn report_losses(forced: &[ForcedRecovery]) -> Result<(), FatalError> {
     for shard in forced {
         if shard.place().count > 1 {
             eprintln!("In {}:", shard.place());
         }
-        for line in [explain(shard), explain_files(shard)].concat() {
+        for line in [explain(shard), explain_files(shard)?].concat() {
             eprintln!("{line}");
         }
     }
@@ -110,6 +110,7 @@ fn report_losses(forced: &[ForcedRecovery]) {
             forced[0].place().count
         );
     }
+    Ok(())
 }
 
 fn explain(forced: &ForcedRecovery) -> Vec<String> {
@@ -173,7 +174,7 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     lines
 }
 
-fn explain_files(forced: &ForcedRecovery) -> Vec<String> {
+fn explain_files(forced: &ForcedRecovery) -> Result<Vec<String>, FatalError> {
     let mut lines = Vec::new();
     for database in forced.torn_databases() {
         lines.push(format!(
@@ -189,13 +190,13 @@ fn explain_files(forced: &ForcedRecovery) -> Vec<String> {
              confirm: recover another member."
         ));
     }
-    for name in forced.unlisted_files() {
+    for name in forced.unlisted_files()? {
         lines.push(format!(
             "The file {name:?} belongs to no database in the manifest, and is moved to the copies. \
              If its data is missing afterwards, load it from there with `ringlite restore`."
         ));
     }
-    lines
+    Ok(lines)
 }
 
 fn explain_missing((database, path): (&str, PathBuf)) -> String {

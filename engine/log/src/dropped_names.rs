@@ -59,6 +59,26 @@ impl Recovered {
         if names.is_empty() {
             return Ok(names);
         }
+        let is_restored = self.restored_names()?;
+        names.retain(|name| is_restored.get(name) == Some(&false));
+        Ok(names)
+    }
+
+    /// The unlisted files, except those that the log has restored, and restores again. No manifest
+    /// need follow a restore.
+    pub(super) fn unknown_files(&self) -> Result<Vec<String>, StorageError> {
+        let (mut names, directory) = (self.unlisted_files(), self.directory.databases());
+        if !names.is_empty() {
+            let is_restored = self.restored_names()?;
+            names.retain(|name| {
+                is_restored.get(name) != Some(&true) || !seems_to_match_checksums(&directory, name)
+            });
+        }
+        Ok(names)
+    }
+
+    /// For each name that the log creates or restores: whether it ends with a restored database.
+    fn restored_names(&self) -> Result<BTreeMap<String, bool>, StorageError> {
         // For each name: the index of its last restore, or `None` if a create came later.
         let (mut restores, mut dropped) = (BTreeMap::new(), BTreeSet::new());
         self.for_each_act(self.end().index, |index, act| match act {
@@ -67,13 +87,12 @@ impl Recovered {
             DatabaseAct::Drop { database } => _ = dropped.insert(database.0),
             _ => {}
         })?;
-        let is_foreign = |restore: &Option<_>| restore.is_none_or(|it| dropped.contains(&it));
-        names.retain(|name| restores.get(name).is_some_and(is_foreign));
-        Ok(names)
+        let stays = |restore: Option<_>| restore.is_some_and(|it| !dropped.contains(&it));
+        Ok((restores.into_iter().map(|(name, it)| (name, stays(it)))).collect())
     }
 
     /// The files with data that belong to no database in the manifest.
-    pub(super) fn unlisted_files(&self) -> Vec<String> {
+    fn unlisted_files(&self) -> Vec<String> {
         let directory = self.directory.databases();
         let listed = BTreeSet::from_iter(self.manifest.databases.iter().map(|it| &it.name));
         let files = directory.read_dir().into_iter().flatten().flatten();

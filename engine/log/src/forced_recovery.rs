@@ -327,9 +327,12 @@ impl ForcedRecovery {
             || self.owed().is_some_and(stands_for_unknown_end)
     }
 
-    /// The files with data that belong to no database in the manifest. They are moved.
-    pub fn unlisted_files(&self) -> Vec<String> {
-        self.recovered.unlisted_files()
+    /// The files with data that belong to no database in the manifest or the log. They are moved.
+    ///
+    /// # Errors
+    /// The log cannot be read again.
+    pub fn unlisted_files(&self) -> Result<Vec<String>, StorageError> {
+        self.recovered.unknown_files()
     }
 
     /// Whether the hard state was corrupt, or older than the log. The node's vote is then unknown,

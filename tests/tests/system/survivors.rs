@@ -337,3 +337,26 @@ fn the_older_copy_outlasts_a_power_loss() {
         assert_eq!(pair.check_alone(), 1);
     }
 }
+
+#[test]
+fn a_restored_file_that_no_manifest_lists_yet_is_not_reported_as_unknown() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let dump = directory.path().join("dump.sql");
+    std::fs::write(&dump, "CREATE TABLE t (a); INSERT INTO t VALUES (7);").unwrap();
+    ringlite(&["restore", &nodes.addresses()[LEADER], DATABASE], &dump).succeeded();
+    nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
+    nodes.assert_identical(DATABASE);
+    nodes.kill(MEMBER);
+    nodes.kill(LEADER);
+    let files = nodes.nodes[MEMBER].data.join("shard-0/databases");
+    std::fs::copy(files.join(DATABASE), files.join("stray")).unwrap();
+    let report = nodes.recover(MEMBER).stderr;
+    assert!(report.contains("\"stray\" belongs to no"), "{report}");
+    assert!(!report.contains("\"app\""), "{report}");
+    nodes.restart(MEMBER);
+    let mut client = nodes.leader();
+    client.open(DATABASE).unwrap();
+    assert_eq!(scene::integer(&mut client, "SELECT a FROM t"), 7);
+}

@@ -142,9 +142,11 @@ async fn try_serve(
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
     let stateless = Stateless::of(&parsed, key.is_some() || context.tag.is_some()).await;
     let id = match (key, &stateless) {
-        (Some(key), Some(_)) => id_of_key(http, context, key, (database, b"hrana"), request).await,
+        (Some(key), Some(it)) if !it.only_selects() => {
+            id_of_key(http, context, key, (database, b"hrana"), request).await
+        }
         (Some(_), None) => return Err(Problem::key_has_no_effect()),
-        (None, Some(_)) => WriteId::Automatic,
+        (_, Some(_)) => WriteId::Automatic,
         (None, None) => WriteId::None,
     };
     if stateless.is_none() && !context.is_forwarded {

@@ -120,16 +120,17 @@ pub(super) fn rejected(rejection: Rejection) -> Response {
 async fn write_id(
     http: &Http,
     context: &RequestContext,
-    usage: BatchUse,
+    batch: &Batch,
     request: &Forwardable,
 ) -> WriteId {
     let key = match request.parts.headers.get(IDEMPOTENCY_KEY) {
-        _ if usage == BatchUse::Query => return WriteId::None,
-        None => return WriteId::Automatic,
-        Some(key) => key,
+        _ if batch.usage == BatchUse::Query => return WriteId::None,
+        // Reads may run again, and a key would make each of them a write.
+        Some(key) if !only_selects(batch) => key,
+        _ => return WriteId::Automatic,
     };
     let form = [
-        usage == BatchUse::Both,
+        batch.usage == BatchUse::Both,
         context.parameters.has("transaction"),
         is_text(request),
     ];
@@ -186,7 +187,7 @@ pub(super) async fn execute(
         let results = run.await?;
         Ok(respond(http, context, &batch, results, started).await)
     };
-    let id = write_id(http, context, usage, request).await;
+    let id = write_id(http, context, &batch, request).await;
     match route(http, context, (database, id), request, attempt).await {
         Ok(response) => response,
         // rqlite's clients expect this format.

@@ -336,6 +336,8 @@ pub struct RecordedWork {
     pub progress: Option<Vec<u8>>,
     /// Whether a statement has used state that only this session has, which prevents resumption.
     pub has_changed_session: bool,
+    /// Whether an earlier run or attempt has committed a part of it.
+    pub has_committed: bool,
 }
 
 impl Work {

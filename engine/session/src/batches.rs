@@ -331,8 +331,6 @@ impl BatchRunner {
         if let Some(results) = self.read_at(level, (account, database), batch).await? {
             return Ok(results);
         }
-        // Reads may run again, and a key would make each of them a write.
-        let tag = tag.filter(|tag| !(tag.id().is_key() && only_selects(batch)));
         let pool = self.pool(PoolKey::new(account, database));
         loop {
             let idle = pool.take().await;

@@ -229,6 +229,7 @@ impl Direct {
                 key: None,
                 progress: None,
                 has_changed_session: false,
+                has_committed: false,
             });
         }
         let outcome = session.run(work);

@@ -173,7 +173,7 @@ impl SqlSession {
     /// Makes the next run record its progress as this tagged write. Returns the work to run.
     pub(super) fn record(&mut self, recorded: RecordedWork) -> Work {
         self.recording
-            .set_write(self.session.access.as_ref(), recorded)
+            .set_write(&self.connection, self.session.access.as_ref(), recorded)
     }
 
     /// Runs one unit of work, within the limits that were given to the session's watch.
@@ -216,18 +216,16 @@ impl SqlSession {
             match self.look_up_key(&work) {
                 Ok(()) => {}
                 Err(Stop::NeedsWriteLock) => return Outcome::NeedsWriteLock(work),
-                // An earlier attempt may have committed, which this error would deny.
-                Err(Stop::Failed(error)) if error.is_interrupt() => {
-                    return Outcome::Reply(Reply::Expired);
-                }
-                Err(Stop::Failed(error)) => return Outcome::Failed(error),
+                Err(Stop::Failed(error)) if error.is_retryable() => return Outcome::Failed(error),
+                // An earlier attempt may have committed, which the error would deny.
+                Err(Stop::Failed(_)) => return Outcome::Reply(Reply::Expired),
             }
             let access = self.session.access.as_ref();
             let declares_types = self.session.options.declares_types;
             if let Some(outcome) =
                 (self.recording).begin_run(&self.connection, access, declares_types, &mut work)
             {
-                return outcome;
+                return self.unless_stopped_after_commit(outcome);
             }
         }
         let result = match work {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringlite_api::StatementKind;
 use ringlite_replica::Error;
 use ringlite_replica::request::{Batch, BatchUse, SessionCounts, StatementResult};
-use ringlite_session::{BatchMemory, BatchResults};
+use ringlite_session::{BatchMemory, BatchResults, only_selects};
 
 use super::execution::{Answer, done};
 use super::prepared::{Outcome, Prepared, Scope};
@@ -64,6 +64,10 @@ impl Stateless {
             _ => return None,
         };
         Some(Self { steps, commit })
+    }
+
+    pub(super) fn only_selects(&self) -> bool {
+        only_selects(&self.batch(0).0)
     }
 
     /// Its batch, and the memory of that batch's results.

@@ -277,6 +277,7 @@ impl Clients {
             id: tag.id(),
             progress,
             has_changed_session: false,
+            has_committed: false,
         };
         self.run(
             context,

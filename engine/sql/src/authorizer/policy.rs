@@ -19,6 +19,8 @@ const RESERVED: &str = "only the node may change _ringlite_changes and _ringlite
 /// The table with a database's idempotency keys. SQLite keeps users from taking this name, and from
 /// dropping or altering the table. Its rows have the results of other users' requests.
 pub(crate) const KEY_TABLE: &str = "sqlite_ringlite_keys";
+const KEYS_RESERVED: &str = "only the node may use sqlite_ringlite_keys, which has the idempotency \
+    keys: skip tables whose names begin with sqlite_";
 
 /// The restrictions of a session that follow from the node's configuration and the database.
 #[derive(Clone, Debug)]
@@ -43,17 +45,7 @@ impl Policy {
         match context.action {
             _ if call == Call::Internal => Ok(Authorization::Allow),
             _ if touches_reserved(call, context) => because(RESERVED.into()),
-            AuthAction::Read { table_name, .. }
-            | AuthAction::Insert { table_name }
-            | AuthAction::Update { table_name, .. }
-            | AuthAction::Delete { table_name }
-                if table_name.eq_ignore_ascii_case(KEY_TABLE) && !is_vacuum =>
-            {
-                because(format!(
-                    "only the node may use {KEY_TABLE}, which has the idempotency keys: skip tables \
-                     whose names begin with sqlite_"
-                ))
-            }
+            _ if uses_key_table(context) && !is_vacuum => because(KEYS_RESERVED.into()),
             AuthAction::Attach { filename } => match call {
                 Call::Prepare | Call::Internal | Call::Attach => {
                     let attachable = self.check_attachable(filename);
@@ -168,6 +160,16 @@ impl Policy {
                  written on the leader, in the directory that the operator allows"
             )),
         }
+    }
+}
+
+fn uses_key_table(context: &AuthContext<'_>) -> bool {
+    match context.action {
+        AuthAction::Read { table_name, .. }
+        | AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name } => table_name.eq_ignore_ascii_case(KEY_TABLE),
+        _ => false,
     }
 }
 

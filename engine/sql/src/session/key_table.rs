@@ -1,4 +1,6 @@
-//! The reserved table in which a database keeps its idempotency keys. `docs/FORMAT.md` specifies it.
+//! The reserved table in which a database keeps its idempotency keys.
+//!
+//! `docs/FORMAT.md` specifies its columns.
 
 use ringlite_replica::writes::StoredKey;
 use ringlite_replica::{Result, rows::Value};

@@ -5,7 +5,7 @@
 //! is stored. `VACUUM` and PRAGMAs cannot, so only the next commit covers them.
 
 use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, Outcome, Reply, StatementResult, Work};
+use ringlite_replica::request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, Work};
 use ringlite_replica::writes::StoredKey;
 use ringlite_users::Permissions;
 use rusqlite::ffi;
@@ -32,14 +32,7 @@ impl SqlSession {
                 self.recording.set_earlier(found);
             }
         }
-        let (writes, own) = (
-            Permissions::WRITE | Permissions::SCHEMA,
-            self.connection.database().name(),
-        );
-        let access = self.session.access.as_ref();
-        if self.recording.is_decided()
-            || access.is_some_and(|it| it.check_one_of(writes, own).is_err())
-        {
+        if self.recording.is_decided() || !self.may_change_own_database() {
             return Ok(());
         }
         if !self.connection.watch().may_write() {
@@ -47,6 +40,15 @@ impl SqlSession {
         }
         self.connection.watch().note_write(Verb::Other);
         Ok(())
+    }
+
+    fn may_change_own_database(&self) -> bool {
+        let (writes, own) = (
+            Permissions::WRITE | Permissions::SCHEMA,
+            self.connection.database().name(),
+        );
+        let access = self.session.access.as_ref();
+        access.is_none_or(|it| it.check_one_of(writes, own).is_ok())
     }
 
     /// Precedes each statement. `rest` is the offset of the next one, if it is in the same text.
@@ -88,21 +90,22 @@ impl SqlSession {
         if !self.connection.has_implicit() {
             return ran;
         }
-        let stored = match &ran {
-            // `OR ROLLBACK` has ended the transaction.
-            _ if self.connection.sqlite().is_autocommit() => None,
-            Ok((result, _)) => Some(self.store_progress(&key, batch, result, rest)),
+        let failure;
+        let kept = match &ran {
+            Ok((result, _)) => Some((result, rest)),
             Err(Stop::Failed(error)) if may_keep_changes(error) => {
-                let result = StatementResult::Failed(error.clone());
-                Some(self.store_progress(&key, batch, &result, None))
+                failure = StatementResult::Failed(error.clone());
+                Some((&failure, None))
             }
             Err(_) => None,
         };
-        let ended = (self.connection).finish_implicit(statement, stored == Some(Ok(())));
-        if let Some(Err(error)) = stored {
-            self.connection.count_no_changes();
-            return Err(error.into());
-        }
+        // A write to a temporary table has no lock, nor one that `OR ROLLBACK` has ended.
+        let stored = match kept.filter(|_| self.connection.has_write_lock()) {
+            Some((result, rest)) => self.store_progress(&key, batch, result, rest),
+            None => Ok(()),
+        };
+        let ended = (self.connection).finish_implicit(statement, kept.is_some() && stored.is_ok());
+        stored.inspect_err(|_| self.connection.count_no_changes())?;
         ended.map_err(Stop::Failed).and(ran)
     }
 
@@ -128,55 +131,63 @@ impl SqlSession {
         (self.keys).put(&self.connection, &key, self.recording.response(results))
     }
 
+    /// An interrupt tells the client that nothing has committed. Otherwise the outcome is unknown,
+    /// until a repetition completes the batch.
+    pub(super) fn unless_stopped_after_commit(&self, outcome: Outcome) -> Outcome {
+        let is_stopped = matches!(&outcome, Outcome::Failed(error) if error.is_interrupt());
+        let has_key = self.recording.key().is_some();
+        if is_stopped && has_key && self.recording.has_committed(&self.connection) {
+            return Outcome::Reply(Reply::Expired);
+        }
+        outcome
+    }
+
     /// Stores the response, unless the last commit has it already.
     pub(super) fn store_response(&mut self, outcome: Outcome) -> Outcome {
-        let may_store = self.connection.watch().writes() && !self.deletion.is_committed();
-        let Some(key) = self.recording.key().filter(|_| may_store) else {
+        let Some(key) = self.recording.key() else {
             return outcome;
         };
-        match outcome {
-            Outcome::Reply(Reply::Batch { ref answers, .. }) => {
-                let response = self.recording.response(answers.iter().map(|it| &it.0));
+        let may_store = self.connection.watch().writes()
+            && !self.deletion.is_committed()
+            && (self.recording.has_committed(&self.connection) || self.may_change_own_database());
+        let outcome = match outcome {
+            Outcome::Failed(error) => Outcome::Failed(self.connection.explain(error)),
+            outcome => outcome,
+        };
+        match self.unless_stopped_after_commit(outcome) {
+            Outcome::Reply(Reply::Batch { answers, .. }) if may_store => {
                 // On a full disk, the client still needs the results of what has committed.
-                drop(self.commit_response(&key, response, true));
-                outcome
+                drop(self.commit_response(&key, &answers));
+                Outcome::Reply(batch_reply(&self.connection, answers))
             }
-            Outcome::Failed(error) => self.store_failure(&key, self.connection.explain(error)),
+            // Clients receive an error of the whole batch as its only result.
+            Outcome::Failed(error) if may_store && is_final(&error) => {
+                let answers = vec![(StatementResult::Failed(error.clone()), 0)];
+                match self.commit_response(&key, &answers) {
+                    Ok(()) => Outcome::Reply(batch_reply(&self.connection, answers)),
+                    Err(_) => Outcome::Failed(error),
+                }
+            }
             outcome => outcome,
         }
     }
 
-    /// Stores an error of the whole batch as its only result, which is how clients receive it.
-    fn store_failure(&mut self, key: &StoredKey, error: Error) -> Outcome {
-        let result = StatementResult::Failed(error.clone());
-        let response = self.recording.response([&result]);
-        // If it was stopped after a commit, its outcome is unknown until a repetition completes it.
-        let replaces = !error.is_interrupt();
-        if is_final(&error) && self.commit_response(key, response, replaces) == Ok(true) {
-            return Outcome::Reply(batch_reply(&self.connection, vec![(result, 0)]));
-        }
-        Outcome::Failed(error)
-    }
-
-    /// Returns whether the key now has this response. `replaces`: even if it had other progress.
     fn commit_response(
         &mut self,
         key: &StoredKey,
-        response: Vec<u8>,
-        replaces: bool,
-    ) -> Result<bool, Error> {
+        answers: &[(StatementResult, Nanoseconds)],
+    ) -> Result<(), Error> {
         self.connection.watch().resume_after_stop();
         self.abort()?;
         self.was_outside = true;
-        match self.keys.find(&self.connection, key)? {
-            Some(stored) if stored == response => return Ok(true),
-            Some(_) if !replaces => return Ok(false),
-            _ => {}
+        let response = self.recording.response(answers.iter().map(|it| &it.0));
+        if self.keys.find(&self.connection, key)?.as_ref() == Some(&response) {
+            return Ok(());
         }
         let committed = (self.connection.run_control(Control::Begin))
             .and_then(|()| self.keys.put(&self.connection, key, response))
             .and_then(|()| self.connection.run_control(Control::Commit));
-        committed.and(self.connection.roll_back()).map(|()| true)
+        committed.and(self.connection.roll_back())
     }
 }
 

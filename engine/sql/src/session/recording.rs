@@ -28,6 +28,10 @@ struct TaggedWrite {
     key: Option<StoredKey>,
     /// The progress of an earlier attempt.
     earlier: Option<Vec<u8>>,
+    /// Whether an earlier run or attempt has committed a part of it.
+    has_committed: bool,
+    /// The connection's number of commits before this run.
+    commit_count: u64,
     /// The user to record with the progress.
     user: Option<i64>,
     /// Encodes the results of a batch.
@@ -44,11 +48,18 @@ pub(super) struct Recording {
 
 impl Recording {
     /// Makes the next run this write. Returns its work.
-    pub(super) fn set_write(&mut self, access: Option<&Access>, recorded: RecordedWork) -> Work {
+    pub(super) fn set_write(
+        &mut self,
+        connection: &SessionConnection,
+        access: Option<&Access>,
+        recorded: RecordedWork,
+    ) -> Work {
         self.has_used_session_state = recorded.has_changed_session;
         self.write = Some(TaggedWrite {
             id: recorded.id,
             key: recorded.key,
+            has_committed: recorded.has_committed || recorded.progress.is_some(),
+            commit_count: connection.watch().commit_count(),
             earlier: recorded.progress,
             user: user_to_record(access, recorded.id),
             answers: BatchEncoder::default(),
@@ -64,8 +75,15 @@ impl Recording {
     /// Continues from the progress that the database has stored.
     pub(super) fn set_earlier(&mut self, progress: Vec<u8>) {
         if let Some(write) = &mut self.write {
-            write.earlier = Some(progress);
+            (write.earlier, write.has_committed) = (Some(progress), true);
         }
+    }
+
+    /// Whether any attempt has committed a part of the write.
+    pub(super) fn has_committed(&self, connection: &SessionConnection) -> bool {
+        self.write.as_ref().is_some_and(|write| {
+            write.has_committed || write.commit_count != connection.watch().commit_count()
+        })
     }
 
     /// Whether an earlier attempt has left nothing to run.
@@ -179,7 +197,7 @@ impl Recording {
         has_cursor: bool,
         outcome: Outcome,
     ) -> Outcome {
-        let watch = connection.watch();
+        let (watch, has_committed) = (connection.watch(), self.has_committed(connection));
         let Some(mut write) = self.write.take() else {
             if !has_cursor {
                 watch.record_as(None);
@@ -215,6 +233,7 @@ impl Recording {
                     key: write.key,
                     progress: write.earlier,
                     has_changed_session: self.has_used_session_state,
+                    has_committed,
                 })))
             }
             outcome => outcome,

@@ -24,6 +24,7 @@ fn keyed(number: u128, (clock, clock_ms): (u64, u64), batch: Batch) -> Work {
         }),
         progress: None,
         has_changed_session: false,
+        has_committed: false,
     }))
 }
 

@@ -165,6 +165,30 @@ fn a_timeout_is_recorded_but_not_a_rejection_or_a_read() {
     assert_eq!(count()[0]["values"], json!([[1]]));
 }
 
+#[test]
+fn a_timeout_never_denies_an_earlier_commit() {
+    const SLOW: &str = "WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n \
+        WHERE NOT EXISTS (SELECT * FROM go)) SELECT count(*) FROM n";
+    let (_directory, _nodes, address) = one_node();
+    let run = |sql: &str| results(&address, "/db/execute", &json!([sql]));
+    run("CREATE TABLE t (a); CREATE TABLE go (a)");
+    for first in ["INSERT INTO t VALUES (1)", "PRAGMA user_version = 5"] {
+        let (body, path) = (
+            json!([first, SLOW]).to_string(),
+            "/db/request?db_timeout=1s",
+        );
+        for _ in 0..2 {
+            let stopped = send(&address, path, "a", &body).to_string();
+            assert!(stopped.contains("outcome is unknown"), "{first}: {stopped}");
+        }
+        run("INSERT INTO go VALUES (1)");
+        let completed = send(&address, "/db/request", "a", &body);
+        assert_eq!(completed[1]["values"], json!([[1]]), "{completed}");
+        run("DELETE FROM go");
+    }
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[1]]));
+}
+
 /// The rows of `t` after a keyed insert.
 fn rows_after_insert(address: &str, key: &str) -> Value {
     send(address, "/db/execute", key, INSERT);
@@ -210,7 +234,8 @@ fn no_statement_and_no_change_event_reveals_a_stored_response() {
         "SELECT progress FROM (SELECT 1 AS progress) FULL JOIN KEYS USING (progress)",
         "SELECT progress FROM (SELECT 1 AS progress) RIGHT JOIN KEYS USING (progress)",
         "SELECT progress FROM KEYS NATURAL JOIN (SELECT 1 AS id)",
-        "CREATE TABLE copy (a INTEGER PRIMARY KEY, b, c, d, e, f); INSERT INTO copy SELECT * FROM KEYS",
+        "CREATE TABLE copy (a INTEGER PRIMARY KEY, b, c, d, e, f);
+            INSERT INTO copy SELECT * FROM KEYS",
         "CREATE VIRTUAL TABLE f USING fts5 (progress, content = KEYS); SELECT * FROM f",
         "INSERT INTO KEYS VALUES (NULL, 1, 1, 1, 1, 1)",
         "UPDATE KEYS SET time_ms = 0",

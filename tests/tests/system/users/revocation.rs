@@ -86,6 +86,19 @@ fn a_stored_result_needs_the_permissions_of_its_request() {
 }
 
 #[test]
+fn a_key_lets_no_reader_write() {
+    let guarded = with_two_databases(&[]);
+    let revoke = ["revoke", "ada", "write", "--on", "app"];
+    guarded.user(&revoke).succeeded();
+    let temporary = ["CREATE TEMP TABLE z (a)", "DROP TABLE z", "SELECT 98764"];
+    assert!(send(&guarded, "ada", &temporary).contains("98764"));
+    send(&guarded, "ada", &["INSERT INTO log VALUES (1)"]);
+    let mut root = guarded.client_of("root", "app").unwrap();
+    let tables = root.query("SELECT name FROM sqlite_schema", &[]).unwrap();
+    assert_eq!(tables.rows.len(), 2, "{tables:?}");
+}
+
+#[test]
 fn a_stored_result_of_a_hrana_pipeline_needs_its_permissions() {
     const PIPELINE: &str = r#"{"requests": [
         {"type": "execute", "stmt": {"sql": "UPDATE pay SET salary = salary + 1 RETURNING salary"}},

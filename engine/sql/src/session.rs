@@ -19,6 +19,7 @@ mod configuration;
 mod connection;
 mod connection_setup;
 mod cursor;
+mod deferred_violations;
 mod deletion;
 mod exclusive;
 mod execution;

@@ -141,7 +141,6 @@ fn attached_databases_and_several_parents_are_rebuilt() {
     assert_eq!([children(&database), children(&other)], [2, 2]);
 }
 
-/// The statement was compiled when there was nothing to drop.
 #[test]
 fn a_drop_of_the_child_resolves_its_deferred_violations() {
     let (_directory, node) = start();
@@ -161,6 +160,7 @@ fn a_drop_of_the_child_resolves_its_deferred_violations() {
     assert!(error.unwrap_err().to_string().contains("FOREIGN KEY"));
 }
 
+/// The statement was compiled when there was nothing to drop.
 #[test]
 fn a_cached_drop_keeps_the_child_rows_too() {
     let (_directory, node) = start();
@@ -184,5 +184,44 @@ fn a_drop_that_counts_its_changes_is_completed() {
         database.execute(script, ()).unwrap();
         let tables = number(&database, "SELECT count(*) FROM sqlite_schema");
         assert_eq!([tables, children(&database)], [1, 0], "{script}");
+    }
+}
+
+/// SQLite subtracts a violation for each child of an inserted parent, though none was counted.
+#[test]
+fn a_rebuild_hides_no_deferred_violation() {
+    let (_directory, node) = start();
+    let (violate, resolve) = ("INSERT INTO c VALUES (3)", "DELETE FROM c WHERE p = 3");
+    let (recreate, fill) = (
+        format!("DROP TABLE p; {CREATE}"),
+        "INSERT INTO p VALUES (1, 'a'), (2, 'b')",
+    );
+    for (sql, is_valid) in [
+        (format!("{violate}; {recreate}; {fill}"), false),
+        (format!("{recreate}; {violate}; {fill}"), false),
+        (format!("{violate}; {recreate}; {fill}; {resolve}"), true),
+        (format!("{violate}; {resolve}; {recreate}"), true),
+    ] {
+        for way in ["write", "begin", "script", "savepoint"] {
+            let database = family(&node, "app", "DEFERRABLE INITIALLY DEFERRED");
+            let script = |sql: String| database.execute(&sql, ()).map(drop);
+            let done = match way {
+                "write" => database.write(|tx| tx.execute_batch(&sql)),
+                "begin" => database.begin().and_then(|tx| {
+                    tx.execute_batch(&sql)?;
+                    tx.commit()
+                }),
+                "script" => script(format!("BEGIN; {sql}")).and_then(|()| script("COMMIT".into())),
+                _ => {
+                    script(format!("SAVEPOINT s; {sql}")).and_then(|()| script("RELEASE s".into()))
+                }
+            };
+            let expected = if is_valid { Ok(()) } else { Err(787) };
+            assert_eq!(done.map_err(|it| it.code()), expected, "{way}: {sql}");
+            assert_eq!(children(&node.database("app").unwrap()), 2, "{way}: {sql}");
+            if !is_valid && matches!(way, "script" | "savepoint") {
+                script(format!("{resolve}; COMMIT")).unwrap();
+            }
+        }
     }
 }

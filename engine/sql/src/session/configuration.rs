@@ -10,6 +10,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
+use super::deferred_violations::{self, DeferredViolations};
 use crate::authorizer;
 use crate::settings::{Setting, Settings};
 use crate::statement::{Control, Statement};
@@ -29,6 +30,7 @@ pub(super) struct Configuration {
     /// The other settings that differ from their defaults.
     unused: Settings,
     has_unused: bool,
+    violations: DeferredViolations,
 }
 
 impl Configuration {
@@ -45,6 +47,21 @@ impl Configuration {
     /// Restores the settings with which the last transaction began, so that it can run again.
     pub(super) fn rewind(&self, connection: &SessionConnection) -> Result<(), Error> {
         apply(connection, &self.at_begin)
+    }
+
+    /// Sets foreign keys up for a client's statement.
+    ///
+    /// # Errors
+    /// It would commit a violation that SQLite has lost count of.
+    pub(super) fn before_statement(
+        &mut self,
+        connection: &SessionConnection,
+        statement: &Statement,
+    ) -> Result<(), Error> {
+        let is_exempt = is_exempt(connection, statement)?;
+        self.apply_foreign_keys(connection, is_exempt)?;
+        let is_exempt = is_exempt && !enforces_drops(connection);
+        (self.violations).before_statement(connection, statement, is_exempt)
     }
 
     /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
@@ -159,13 +176,10 @@ pub(super) fn enforces_drops(connection: &SessionConnection) -> bool {
 }
 
 /// Whether it is a DROP TABLE or an ALTER TABLE that is to run without foreign keys.
-pub(super) fn is_exempt(
-    connection: &SessionConnection,
-    statement: &Statement,
-) -> Result<bool, Error> {
+fn is_exempt(connection: &SessionConnection, statement: &Statement) -> Result<bool, Error> {
     match statement.subject() {
         // SQLite has to count the violations that disappear with the table.
-        Some(Subject::DropTable(table)) if has_deferred_violations(connection) => {
+        Some(Subject::DropTable(table)) if deferred_violations::are_counted(connection) => {
             Ok(!is_only_a_child(connection, table)?)
         }
         Some(Subject::DropTable(_) | Subject::AlterTable) => Ok(true),
@@ -175,21 +189,6 @@ pub(super) fn is_exempt(
                 && statement.text().is_some_and(|text| is_drop(&text)))
         }
     }
-}
-
-fn has_deferred_violations(connection: &SessionConnection) -> bool {
-    let (what, mut count, mut peak) = (ffi::SQLITE_DBSTATUS_DEFERRED_FKS, 0, 0);
-    // SAFETY: the connection is open, and SQLite writes both numbers.
-    unsafe {
-        ffi::sqlite3_db_status(
-            connection.sqlite().handle(),
-            what,
-            &raw mut count,
-            &raw mut peak,
-            0,
-        )
-    };
-    count > 0
 }
 
 /// Whether no foreign key refers to it, and all its parents exist. SQLite would otherwise run

@@ -10,8 +10,7 @@ use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
 use super::statistics::Statistics;
 use super::{
-    Session, SqlSession, Stop, adoption, attached, auto_vacuum, configuration, read_validation,
-    statistics,
+    Session, SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, statistics,
 };
 use crate::access::Access;
 use crate::authorizer;
@@ -113,8 +112,7 @@ impl SqlSession {
         parameters: &[Value],
     ) -> Result<Option<Step>, Stop> {
         self.recording.note_statement(statement);
-        let is_exempt = configuration::is_exempt(&self.connection, statement)?;
-        (self.session.configuration).apply_foreign_keys(&self.connection, is_exempt)?;
+        (self.session.configuration).before_statement(&self.connection, statement)?;
         self.admit(statement)?;
         if statement.special().is_some() {
             if self.in_transaction() {

@@ -59,13 +59,13 @@ pub(super) enum Password {
 }
 
 impl Password {
-    pub(super) fn of(http: &Http, request: &Parts) -> Self {
+    pub(super) fn of(http: &Http, caller: &Caller, request: &Parts) -> Self {
         let value = request.headers.get(header::AUTHORIZATION);
         let value = value.filter(|_| !http.node.shards.users().is_open());
         let Some((user, password)) = value.and_then(credentials) else {
             return Self::Irrelevant;
         };
-        let known = http.logins.known(user, &password);
+        let known = http.logins.known(caller.address, user, &password);
         known.map_or(Self::Unverified, Self::Verified)
     }
 }

@@ -171,7 +171,7 @@ impl Connection<'_> {
     ) -> impl Future<Output = io::Result<Response>> {
         let (parts, body) = request.into_parts();
         let bytes = self.socket.begin_request(body.size_hint().exact());
-        let password = Password::of(self.http, &parts);
+        let password = Password::of(self.http, self.caller, &parts);
         let executor = self.executor_for(&parts, bytes, &password);
         if executor != self.http.executor {
             self.move_to(executor);

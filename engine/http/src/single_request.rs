@@ -141,7 +141,8 @@ async fn monitor(
         };
     }
     let origin = parts.headers.get(header::ORIGIN).cloned();
-    let admitted = admission::admit(http, caller, &parts, Password::of(http, &parts)).await;
+    let password = Password::of(http, caller, &parts);
+    let admitted = admission::admit(http, caller, &parts, password).await;
     let body = Bytes::new();
     let mut response = match admitted {
         Ok(context) => routes::serve_whole(http, &context, &mut Forwardable { parts, body }).await,

@@ -154,6 +154,33 @@ fn a_password_that_has_succeeded_before_bypasses_the_queue_of_guesses() {
     });
 }
 
+/// Otherwise the quick response would reveal the correct one among any number of guesses.
+#[test]
+fn a_password_in_use_is_throttled_at_another_address() {
+    let server = Server::with_users();
+    let status = |from: &str, password: &str| {
+        let mut curl = Command::new("curl");
+        curl.current_dir(server.directory.path())
+            .args(["--silent", "--noproxy", "*", "--interface", from])
+            .args(["--output", "/dev/null", "--write-out", "%{http_code}"])
+            .args([
+                "--cacert",
+                "ca.pem",
+                "--user",
+                &format!("reader:{password}"),
+            ])
+            .arg(format!("https://{}/status", server.nodes.nodes[0].address));
+        process::run(&mut curl, b"", PATIENT.request_timeout).succeeded()
+    };
+    assert_eq!(status("127.0.0.1", "secret-1"), "200");
+    let begun = std::time::Instant::now();
+    for guess in ["a", "b", "c", "d", "e", "f"] {
+        assert_eq!(status("127.0.0.2", guess), "401");
+    }
+    assert_eq!(status("127.0.0.2", "secret-1"), "200");
+    assert!(begun.elapsed() >= Duration::from_millis(250 + 500 + 1_000 + 2_000 + 4_000));
+}
+
 /// The pauses are lower bounds, which a slow machine cannot violate.
 #[test]
 fn guesses_are_slowed_down_and_the_correct_password_waits_for_its_turn() {

@@ -89,11 +89,12 @@ impl Logins {
         }
     }
 
-    /// The user, if this password has been verified before. It needs no hashing and no throttle.
-    pub fn known(&self, name: String, password: &str) -> Option<Principal> {
+    /// The user, if this password has logged in from this address before. Only such a login skips
+    /// the throttle: the quick response would reveal the correct one among any number of guesses.
+    pub fn known(&self, address: IpAddr, name: String, password: &str) -> Option<Principal> {
         let (id, hash) = self.users.password_of(&name)?;
-        let is_correct = self.passwords.check_known(&hash, password)?;
-        is_correct.then_some(Principal::User { name, id })
+        let is_known = self.passwords.is_known_at(address, &hash, password);
+        is_known.then_some(Principal::User { name, id })
     }
 
     /// The user with this name and password, or `None` if the cluster has no users.
@@ -130,7 +131,7 @@ impl Logins {
         loop {
             let stored = self.users.password_of(&login.user);
             if let Some((id, hash)) = &stored
-                && self.passwords.check_known(hash, &login.password) == Some(true)
+                && (self.passwords).is_known_at(login.address, hash, &login.password)
             {
                 return Ok(Some(*id));
             }
@@ -157,7 +158,9 @@ impl Logins {
                 // The password has changed while this login waited.
                 continue;
             }
-            if id.is_none() {
+            if let (Some(_), Some((_, hash))) = (id, &stored) {
+                self.passwords.remember(login.address, hash);
+            } else {
                 let mut throttle = address.throttle.borrow_mut();
                 throttle.record_wrong(credentials, Instant::now());
             }

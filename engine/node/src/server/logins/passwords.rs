@@ -2,9 +2,10 @@
 //!
 //! Each Argon2 check takes about 20 ms and 19 MiB, to resist guessing. Checks are queued, and run
 //! at idle priority off the shards' cores. A successful check is cached in memory, so later
-//! connections are accepted immediately.
+//! connections need no hashing.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,16 @@ const IDLE_CHECK_TIME_MAX: Duration = Duration::from_millis(500);
 const IDLE_THREAD_WAIT: Duration = Duration::from_millis(200);
 /// The number of successful checks that are cached.
 const CACHED_MAX: usize = 4_096;
+/// The number of addresses that are remembered for each.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// A password that has been verified.
+struct Verified {
+    /// Its HMAC.
+    tag: hmac::Tag,
+    /// The addresses from which it has logged in.
+    addresses: HashSet<IpAddr>,
+}
 
 struct Check {
     hash: String,
@@ -64,8 +75,8 @@ pub struct Passwords {
     /// A random key for the cache, so that entries recovered from memory are useless once this
     /// process has ended. Without it, nothing is cached.
     key: Option<hmac::Key>,
-    /// The HMAC of each verified password, by its hash.
-    cache: Mutex<HashMap<String, hmac::Tag>>,
+    /// By the stored hash.
+    cache: Mutex<HashMap<String, Verified>>,
 }
 
 impl Passwords {
@@ -80,9 +91,26 @@ impl Passwords {
         }
     }
 
+    /// Whether a password matches a hash, and has logged in from this address before.
+    pub(crate) fn is_known_at(&self, address: IpAddr, hash: &str, password: &str) -> bool {
+        let has_logged_in = |it: &Verified| it.addresses.contains(&address);
+        let has_logged_in = self.cache().get(hash).is_some_and(has_logged_in);
+        has_logged_in && self.check_known(hash, password) == Some(true)
+    }
+
+    /// Records that the password of this hash has logged in from this address.
+    pub(crate) fn remember(&self, address: IpAddr, hash: &str) {
+        if let Some(Verified { addresses, .. }) = self.cache().get_mut(hash) {
+            if addresses.len() >= ADDRESSES_MAX {
+                addresses.clear();
+            }
+            addresses.insert(address);
+        }
+    }
+
     /// Whether a password matches a hash. `None` unless a successful check of that hash is cached.
-    pub(crate) fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
-        let cached = self.cache().get(hash).copied()?;
+    fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
+        let cached = self.cache().get(hash)?.tag;
         let key = self.key.as_ref()?;
         let is_correct = |text: &str| hmac::verify(key, text.as_bytes(), cached.as_ref()).is_ok();
         Some(interpretations(password).any(is_correct))
@@ -115,12 +143,15 @@ impl Passwords {
             if cache.len() >= CACHED_MAX {
                 cache.clear();
             }
-            cache.insert(hash, hmac::sign(key, password.as_bytes()));
+            cache.entry(hash).or_insert_with(|| Verified {
+                tag: hmac::sign(key, password.as_bytes()),
+                addresses: HashSet::new(),
+            });
         }
         Ok(correct.is_some())
     }
 
-    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<String, hmac::Tag>> {
+    fn cache(&self) -> std::sync::MutexGuard<'_, HashMap<String, Verified>> {
         lock(&self.cache)
     }
 }

@@ -13,7 +13,7 @@ use data_encoding::HEXUPPER;
 use crate::dump_load::ROWIDS_KEPT;
 use crate::literal::{like_any, quoted, real_literal, text_literal};
 use crate::tokens::{all_tokens, tokens};
-use crate::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows, sizes};
+use crate::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
 /// plain ones. The change stream is omitted.
@@ -120,10 +120,9 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let virtuals = tables.iter().filter(|table| table.is_virtual);
         let inner: Vec<_> = virtuals.flat_map(|at| shadows(&at.name, &at.sql)).collect();
         tables.retain(|table| !inner.contains(&table.name));
-        // A full-text index that is copied as it is refers to its content by rowid.
-        let keeps_rowids = tables.iter().any(|table| {
-            table.is_bare && table.module.map(Module::content) == Some(Content::External)
-        });
+        // A full-text index refers to its external content by rowid.
+        let is_external = |at: &Table| at.module.map(Module::content) == Some(Content::External);
+        let keeps_rowids = tables.iter().any(is_external);
         for table in &tables {
             let is_shadow = |owner: &String| is_named_as_shadow(&table.name, owner);
             match !table.is_virtual && (keeps_rowids || of_extensions.iter().any(is_shadow)) {
@@ -153,13 +152,6 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         for row in self.from.query(&OTHERS.replace("{wanted}", &wanted))?.rows {
             self.statement(text_in(&row, 0)?)?;
         }
-        // Its content may be a view.
-        for table in &tables {
-            if !table.is_bare && table.module.map(Module::content) == Some(Content::External) {
-                let name = quoted(&table.name);
-                self.print(&format!("INSERT INTO {name}({name}) VALUES('rebuild');\n"))?;
-            }
-        }
         Ok(self.print("COMMIT;\n")?)
     }
 
@@ -179,22 +171,14 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         Ok(tables)
     }
 
-    /// Whether the statement and the rows of a virtual table make it again. A question that fails
-    /// says no: its module is missing, or its content does not fit.
+    /// Whether the statement and the rows of a virtual table make it again. An index of external
+    /// content may have other text than that content. A query fails if the module is missing.
     fn can_be_made(&mut self, name: &str, sql: &str) -> Result<bool, S::Error> {
-        let table = quoted(name);
-        let question = match (Module::of(sql).map(Module::content), sizes(name, sql)) {
-            (Some(Content::None), _) => return Ok(false),
-            _ if is_of_extension(sql) => return Ok(false),
-            // It may know only some rows of its content.
-            (Some(Content::External), None) => return Ok(false),
-            (Some(Content::External), Some(sizes)) => format!(
-                "SELECT 1 WHERE (SELECT count(*) FROM {table}) = (SELECT count(*) FROM {})",
-                quoted(&sizes)
-            ),
-            _ => format!("PRAGMA table_xinfo({table})"),
-        };
-        match self.from.query(&question) {
+        if is_of_extension(sql) || Module::of(sql).is_some_and(|it| it.content() != Content::Own) {
+            return Ok(false);
+        }
+        let columns = format!("PRAGMA table_xinfo({})", quoted(name));
+        match self.from.query(&columns) {
             Err(error) if S::is_lost(&error) => Err(error),
             answer => Ok(answer.is_ok_and(|answer| !answer.rows.is_empty())),
         }

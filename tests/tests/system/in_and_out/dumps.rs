@@ -394,6 +394,20 @@ fn an_index_whose_rows_keep_their_rowids_is_restored_as_it_is() {
 }
 
 #[test]
+fn an_index_that_differs_from_its_content_is_dumped_as_it_is() {
+    let desk = Desk::new();
+    let create = "CREATE TABLE c (id INTEGER PRIMARY KEY, a); INSERT INTO c VALUES (4, 'cats');
+        CREATE VIRTUAL TABLE five USING fts5(a, content = c, content_rowid = id);
+        CREATE VIRTUAL TABLE four USING fts4(a, content=c);
+        INSERT INTO five (rowid, a) VALUES (4, 'cat');
+        INSERT INTO four (docid, a) VALUES (4, 'cat')";
+    desk.script(create).succeeded();
+    desk.run("$R shell $A .dump > dump.sql").succeeded();
+    let query = "SELECT five.a, four.a FROM five('cat'), four WHERE four MATCH 'cat'";
+    assert_eq!(after_each_way(&desk, query), ["cats|cats\n"; 3]);
+}
+
+#[test]
 fn a_partial_index_without_sizes_stays_partial() {
     let desk = Desk::new();
     let create = "CREATE TABLE c (a); INSERT INTO c VALUES ('cat'), ('secret cat');

@@ -23,6 +23,9 @@ const DATE_WORDS: [&str; 8] = [
     "date", "datetime", "day", "datum", "fecha", "birthday", "at", "on",
 ];
 
+/// A column with such a word in its name is expected to have versions.
+const VERSION_WORDS: [&str; 5] = ["version", "ver", "release", "revision", "rev"];
+
 /// A real has every integer up to this one.
 const EXACT_MAX: u64 = 1 << 53;
 
@@ -112,6 +115,11 @@ struct Numbers {
     likely_codes: Count,
     /// Whether a cell is negative or has a fraction, which no code does.
     has_quantities: bool,
+    /// Cells such as `1.10`, which as versions differ from their numbers.
+    version_like: Count,
+    /// Whether a cell has one digit after its point, so that the others are not padded.
+    has_short_fraction: bool,
+    has_other_than_versions: bool,
 }
 
 impl Numbers {
@@ -139,6 +147,15 @@ impl Numbers {
         }
         self.has_other_than_serials |= !SERIALS.contains(&real(number));
         let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|at| at.is_ascii_digit());
+        let (major, minor) = cell.split_once('.').unwrap_or((cell, ""));
+        match minor.as_bytes() {
+            _ if !is_digits(major) || !minor.bytes().all(|at| at.is_ascii_digit()) => {
+                self.has_other_than_versions = true;
+            }
+            [_] => self.has_short_fraction = true,
+            [b'1'..=b'9', .., b'0'] => self.version_like.add(line, cell),
+            _ => {}
+        }
         match cell.split_once(['e', 'E', '+']) {
             Some(("", rest)) if is_digits(rest) => self.code_like.add(line, cell),
             Some((mantissa, rest)) if is_digits(mantissa) && is_digits(rest) => {
@@ -219,6 +236,7 @@ pub(super) struct Survey<'a> {
     is_new: bool,
     /// Whether its type or its name suggests dates.
     may_have_serials: bool,
+    is_named_as_version: bool,
     filled: Count,
     numbers: [Numbers; 2],
     /// Cells that are two numbers.
@@ -233,7 +251,10 @@ type Judged<T> = Result<T, String>;
 impl<'a> Survey<'a> {
     pub(super) fn new(name: String, options: &'a Options, column: Option<&Column>) -> Self {
         let declared = column.and_then(Column::kind);
-        let words = name.replace("Date", " date ").to_lowercase();
+        let words = name
+            .replace("Date", " date ")
+            .replace("Version", " version ");
+        let words = words.to_lowercase();
         let mut words = words.split(|c: char| !c.is_alphabetic());
         Self {
             told: options
@@ -243,6 +264,7 @@ impl<'a> Survey<'a> {
             options,
             declared,
             is_new: column.is_none(),
+            is_named_as_version: words.clone().any(|word| VERSION_WORDS.contains(&word)),
             may_have_serials: match declared {
                 Some(kind) => kind == Type::Date,
                 None => words.any(|word| DATE_WORDS.contains(&word)),
@@ -535,6 +557,15 @@ impl<'a> Survey<'a> {
         let as_number = self.option(if numbers.has_reals { "real" } else { "integer" });
         if let Some(cell) = &numbers.dressed.first {
             let what = format!("is more than a number\n  {as_number} imports only the number");
+            return Err(self.doubt(cell, &what));
+        }
+        if let Some(cell) = &numbers.version_like.first
+            && self.is_new
+            && mark == Mark::Point
+            && (self.is_named_as_version
+                || numbers.has_short_fraction && !numbers.has_other_than_versions)
+        {
+            let what = format!("may be a version\n  {as_number} drops its last zero");
             return Err(self.doubt(cell, &what));
         }
         match &self.filled.first {

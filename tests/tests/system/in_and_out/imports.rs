@@ -191,3 +191,27 @@ fn the_count_and_the_blamed_line_follow_the_conflict_clause() {
     let through_view = desk.run("$R import $A t.csv view 2>&1");
     assert_eq!(through_view.succeeded(), "4 rows imported into view\n");
 }
+
+#[test]
+fn a_version_does_not_lose_its_last_zero() {
+    let desk = Desk::new();
+    for (name, cells) in [("python", "3.9\n3.10"), ("app_version", "1.10\n1.11")] {
+        desk.write("v.csv", format!("{name}\n{cells}\n"));
+        assert_told(&desk.run("$R import $A v.csv v"), &["may be a version"]);
+        let found = desk.run(&format!(
+            "$R import $A v.csv {name} --type {name}=text >&2
+             $R import $A v.csv {name}_real --type {name}=real >&2
+             $R shell $A --format list 'SELECT * FROM {name}'"
+        ));
+        assert_eq!(found.succeeded(), format!("{cells}\n"));
+    }
+    for cells in ["1.10\n2.25", "1.5\n2.0", "-1.5\n1.10", "1.5\n0.050"] {
+        desk.write("p.csv", format!("price\n{cells}\n"));
+        let found = desk.run(
+            "$R import $A p.csv prices >&2
+             $R shell $A --format list 'SELECT DISTINCT typeof(price) FROM prices' \
+                'DROP TABLE prices'",
+        );
+        assert!(found.succeeded().starts_with("real\n"), "{cells}");
+    }
+}

@@ -22,7 +22,7 @@ encode!([] PrimitiveDateTime => |it| {
 });
 decode!(['r] OffsetDateTime => |it| date_time(it));
 decode!(['r] PrimitiveDateTime => |it| {
-    date_time(it).map(|at| PrimitiveDateTime::new(at.date(), at.time()))
+    without_offset(it).map(|at| PrimitiveDateTime::new(at.date(), at.time()))
 });
 
 sql_type!([] Date => Date [Text]);
@@ -30,7 +30,7 @@ encode!([] Date => |it| Value::Text(it.format(DATE)?));
 decode!(['r] Date => |it| match it.text().map(|text| Date::parse(text, DATE)) {
     Ok(Ok(date)) => Ok(date),
     _ if it.is_null() => Err(UnexpectedNullError.into()),
-    _ => date_time(it).map(OffsetDateTime::date),
+    _ => without_offset(it).map(OffsetDateTime::date),
 });
 
 sql_type!([] Time => Time [Text]);
@@ -39,9 +39,23 @@ decode!(['r] Time => |it| {
     if let Ok(time) = Time::parse(it.text()?, TIME) {
         return Ok(time);
     }
+    reject_offset(timestamp::offset_of_time(it.text()?))?;
     let since_midnight = jiff::civil::Time::MIN.duration_until(timestamp::time_of_day(it)?);
     Ok(Time::MIDNIGHT + since_midnight.unsigned_abs())
 });
+
+fn without_offset(value: RingliteValueRef<'_>) -> Result<OffsetDateTime, BoxDynError> {
+    let at = date_time(value)?;
+    reject_offset(at.offset().whole_seconds()).map(|()| at)
+}
+
+/// The SQLite driver also rejects an offset that the type would drop.
+fn reject_offset(seconds: i32) -> Result<(), BoxDynError> {
+    match seconds {
+        0 => Ok(()),
+        _ => Err("the value has an offset from UTC: decode it as OffsetDateTime or String".into()),
+    }
+}
 
 fn date_time(value: RingliteValueRef<'_>) -> Result<OffsetDateTime, BoxDynError> {
     if let Some(at) = value.text().ok().and_then(parse) {

@@ -48,3 +48,11 @@ pub(super) fn instant(value: RingliteValueRef<'_>) -> Result<(SignedDuration, i3
 pub(super) fn time_of_day(value: RingliteValueRef<'_>) -> Result<Time, BoxDynError> {
     Ok(value.text()?.trim_end_matches('Z').parse()?)
 }
+
+/// The offset from UTC, in seconds, of a time with or without a date.
+#[cfg(feature = "time")]
+pub(super) fn offset_of_time(text: &str) -> i32 {
+    let offset = |text: &str| Some(Pieces::parse(text).ok()?.to_numeric_offset()?.seconds());
+    let with_date = format!("1970-01-01T{}", text.trim_start_matches(['T', 't']));
+    offset(text).or_else(|| offset(&with_date)).unwrap_or(0)
+}

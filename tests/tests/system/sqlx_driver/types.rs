@@ -67,6 +67,24 @@ fn values_have_the_forms_of_the_sqlite_driver() {
     });
 }
 
+#[test]
+fn the_time_crate_drops_no_offset() {
+    in_both_modes(async |url| {
+        let pool = &single(url).await;
+        for (offset, is_read) in [("", true), ("Z", true), ("+00:00", true), ("-05:00", false)] {
+            let time = format!("'23:05:06{offset}'");
+            let both = format!("'2030-01-31 ' || {time}");
+            let found = [
+                read::<PrimitiveDateTime>(pool, &both).await.is_ok(),
+                read::<Date>(pool, &both).await.is_ok(),
+                read::<Time>(pool, &both).await.is_ok(),
+                read::<Time>(pool, &time).await.is_ok(),
+            ];
+            assert_eq!(found, [is_read; 4], "{offset}");
+        }
+    });
+}
+
 #[derive(Debug, PartialEq, Deserialize)]
 struct Times {
     utc: DateTime<Utc>,

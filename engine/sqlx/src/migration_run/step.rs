@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use ringlite_replica::request::{RowLimit, Source, Work};
+use ringlite_replica::rows::Value;
 use ringlite_sql::settings::{Setting, Settings};
 use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
@@ -29,6 +30,12 @@ const STORED: [&str; 4] = [
 ];
 /// Those that may take long.
 const CHECKS: [&str; 3] = ["foreign_key_check", "integrity_check", "quick_check"];
+const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+/// The temporary objects whose loss no statement would notice: triggers, and those that hide a
+/// permanent one.
+const SILENT_TEMPORARIES: &str = "SELECT name FROM temp.sqlite_schema WHERE type = 'trigger' \
+    OR type <> 'index' AND name NOT GLOB 'sqlite_*' \
+    AND name COLLATE NOCASE IN (SELECT name FROM main.sqlite_schema)";
 const DISCARDED_ROWS: RowLimit = RowLimit::Batches { bytes: 256 << 10 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,6 +68,8 @@ pub(super) struct Step<'a> {
     committed: Progress,
     /// The last choice outside a transaction. No other reaches later steps.
     foreign_keys: Option<bool>,
+    /// The [`SILENT_TEMPORARIES`] that the connection had before it.
+    temporaries: Vec<Value>,
     started: Instant,
 }
 
@@ -101,6 +110,7 @@ impl<'a> Step<'a> {
                 ..Progress::default()
             },
             foreign_keys: settings.foreign_keys(),
+            temporaries: Vec::new(),
             started: Instant::now(),
         })
     }
@@ -111,8 +121,8 @@ impl<'a> Step<'a> {
             let result = self.attempt().await;
             if let Err(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) =
                 &result
-                && self.may_resume()
                 && self.waiting.retries_after(error).await
+                && self.may_resume().await
             {
                 continue;
             }
@@ -131,10 +141,31 @@ impl<'a> Step<'a> {
     }
 
     /// A rollback does not restore the counts of the last committed statement.
-    fn may_resume(&self) -> bool {
+    async fn may_resume(&self) -> bool {
         let (done, rest) = self.plan.split_at(self.committed.statements);
-        let counts = ["last_insert_rowid", "changes", "total_changes"];
-        !done.iter().any(may_write) || !rest.iter().any(|it| calls_function(&it.sql, &counts))
+        if !done.iter().any(may_write) {
+            return true;
+        }
+        // A statement may call them through a trigger, a view or a default.
+        let definitions = || self.session.rows("SELECT sql FROM main.sqlite_schema");
+        let calls = |sql: &Value| matches!(sql, Value::Text(sql) if calls_function(sql, &COUNTS));
+        !rest.iter().any(|it| calls_function(&it.sql, &COUNTS))
+            && (self.waiting.retry(definitions).await)
+                .is_ok_and(|rows| !rows.iter().flatten().any(calls))
+    }
+
+    /// Another run may continue after this step, and would lack what it has left on the connection.
+    async fn check_temporaries(&self) -> Result<(), MigrateError> {
+        let found = self.session.rows(SILENT_TEMPORARIES).await?.concat();
+        let Some(Value::Text(name)) = found.iter().find(|it| !self.temporaries.contains(it)) else {
+            return Ok(());
+        };
+        let what = format!(
+            "a run that continues after a failure would silently lack the temporary object \
+             {name:?}: drop it in this step"
+        );
+        let version = self.migration.version;
+        Err(MigrateError::ExecuteMigration(aborted(what), version))
     }
 
     /// Runs the statements that have not committed. Returns false if another service has done so.
@@ -149,6 +180,7 @@ impl<'a> Step<'a> {
             if !self.is_due().await? {
                 return Ok(false);
             }
+            self.temporaries = self.session.rows(SILENT_TEMPORARIES).await?.concat();
             if self.migration.no_tx && !self.waiting.is_nested() {
                 self.commit().await?;
             }
@@ -167,6 +199,7 @@ impl<'a> Step<'a> {
         if !self.session.in_transaction() {
             self.begin().await?;
         }
+        self.check_temporaries().await?;
         let nanoseconds = self.started.elapsed().as_nanos();
         match self.action {
             Action::Revert => self.history.remove(self.migration.version).await?,

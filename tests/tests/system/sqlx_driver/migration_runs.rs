@@ -141,7 +141,7 @@ fn a_run_that_loses_a_temporary_table_fails_and_releases_its_lock() {
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
     block_on(async {
         let pool = single(&format!("ringlite://{}/app", nodes.nodes[0].address)).await;
-        let migrator = migrator(&["CREATE TEMP TABLE t (n)", TABLES]);
+        let migrator = migrator(&["CREATE TEMP TABLE scratch (n)", TABLES]);
         let (steps, table) = (Vec::from_iter(migrator.iter()), "_sqlx_migrations");
         let mut connection = pool.acquire().await.unwrap();
         connection.lock().await.unwrap();
@@ -152,6 +152,60 @@ fn a_run_that_loses_a_temporary_table_fails_and_releases_its_lock() {
         connection.apply(table, steps[1]).await.unwrap_err();
         drop(connection);
         assert_eq!(count(&pool, LOCKS).await, 0);
+    });
+}
+
+/// A run that continues without the object would silently do something else.
+#[test]
+fn a_step_leaves_no_temporary_trigger_and_hides_no_permanent_table() {
+    in_both_modes(async |url| {
+        let trigger = "CREATE TEMP TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END";
+        for (step, name) in [
+            ("CREATE TEMP TABLE T (n)", "T"),
+            ("CREATE TEMP VIEW v AS SELECT 1; CREATE TABLE v (n)", "v"),
+            (trigger, "g"),
+        ] {
+            let pool = single(url).await;
+            let error = migrator(&[step]).run(&pool).await.unwrap_err().to_string();
+            assert!(error.contains(&format!("{name:?}: drop it")), "{error}");
+            assert_eq!(count(&pool, "_sqlx_migrations").await, 0);
+        }
+        // The connection's own objects are there in every run.
+        let pool = single(url).await;
+        pool.execute(trigger).await.unwrap();
+        let steps = [
+            "CREATE TEMP TABLE t (n); DROP TABLE t",
+            "CREATE TEMP TABLE u (n)",
+        ];
+        migrator(&steps).run(&pool).await.unwrap();
+    });
+}
+
+#[test]
+fn a_step_does_not_resume_with_the_counts_of_a_lost_transaction() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    block_on(async {
+        let url = format!("ringlite://{}/app", nodes.nodes[0].address);
+        let (pool, observer) = (single(&url).await, single(&url).await);
+        let step = format!(
+            "{NO_TRANSACTION} CREATE VIEW last AS SELECT last_insert_rowid() AS id;
+             CREATE TABLE u (id INTEGER PRIMARY KEY, seen); {INSERT}
+             BEGIN; INSERT INTO u SELECT 99, id FROM last; {} COMMIT",
+            "SELECT 1;".repeat(500)
+        );
+        let migrator = migrator(&[&step]);
+        let mut run = pin!(migrator.run(&pool));
+        advance(run.as_mut(), &observer, 1).await;
+        for _ in 0..30 {
+            count(&observer, "t").await;
+            assert!(poll_once(&mut run).await.is_none(), "the run has ended");
+        }
+        nodes.kill(0);
+        nodes.restart(0);
+        // It succeeds only if the node has died between two transactions.
+        let rows = i64::from(run.await.is_ok());
+        assert_eq!(count(&observer, "u WHERE seen = 1").await, rows);
     });
 }
 

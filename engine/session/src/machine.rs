@@ -35,7 +35,7 @@ pub use self::call::{Action, Call, Delivery, Dispatch};
 use self::call::{Conclusion, FollowUp, Stage};
 pub use self::destination::Destination;
 pub use self::failure::{Attempted, Failure};
-use self::order::{CallOrder, Follows};
+use self::order::{CallOrder, Follows, Rerun};
 use self::retry::PAUSE_MAX;
 pub use self::retry::{LEADER_TIMEOUT, Leadership, Retry, WriteId};
 pub use self::session_state::Carryover;
@@ -316,10 +316,7 @@ impl ClientMachine {
             needs_check: member.needs_check && !environment.can_mark(),
             ..member
         });
-        let follows = match call.is_ordered {
-            true => self.order.follows(call.number, is_in_doubt),
-            false => Follows::Nothing,
-        };
+        let follows = self.follows(call)?;
         if follows == Follows::Unknown {
             return self.wait(call, environment);
         }
@@ -348,6 +345,29 @@ impl ClientMachine {
             (None, Follows::Nothing) => Ok(Action::Connect),
             _ => self.wait(call, environment),
         }
+    }
+
+    /// What the next attempt of a call has to follow. The error is the result of the call.
+    fn follows(&mut self, call: &mut Call) -> Result<Follows> {
+        if !call.is_ordered {
+            return Ok(Follows::Nothing);
+        }
+        let (number, is_in_doubt) = (call.number, call.retry.is_in_doubt());
+        let looks_up = is_in_doubt && self.order.postpone(number);
+        // The lookup of a script runs the statements after its last commit.
+        if self.order.is_postponed(number) && (!looks_up || call.traits.is_script) {
+            let overtaken = Error::NotLeader { leader: None };
+            match self.order.rerun(number) {
+                Rerun::Allowed => {}
+                Rerun::Undecided => return Ok(Follows::Unknown),
+                Rerun::Overtaken => return Err(call.retry.unless_in_doubt(overtaken)),
+            }
+        }
+        if looks_up {
+            call.retry.only_look_up();
+            return Ok(Follows::Nothing);
+        }
+        Ok(self.order.follows(number, is_in_doubt))
     }
 
     fn wait(&mut self, call: &mut Call, environment: &impl Environment) -> Result<Action> {
@@ -423,7 +443,7 @@ impl ClientMachine {
         if self.after_loss != AfterLoss::Final {
             self.view.note_sent(call.number, traits);
         }
-        self.order.note_dispatch(call.number);
+        self.order.note_dispatch(call.number, dispatch.may_commit);
         (call.may_commit, call.is_in_flight) = (dispatch.may_commit, true);
         Ok(Action::Send(dispatch))
     }
@@ -459,17 +479,14 @@ impl ClientMachine {
         if report.is_some() {
             self.first_session.get_or_insert(to);
         }
-        let rejection = match &attempted {
-            Err(Failure::Final(error)) if is_in_doubt => Some(error.clone()),
-            _ => None,
-        };
-        let Some(conclusion) = call.settle(attempted) else {
-            // If it ran now, it would take effect after the call that has followed it.
-            if let Some(error) = rejection.filter(|_| self.order.is_followed(call.number))
-                && let Err(error) = call.prevent_rerun(error)
-            {
-                return call.conclude(Err(error));
+        if matches!(attempted, Ok(Reply::NotCommitted)) {
+            self.order.note_not_committed(call.number);
+            if self.order.is_postponed(call.number) && call.may_rerun() {
+                call.retry.start_over();
+                return self.order.set_retrying(call.number, false);
             }
+        }
+        let Some(conclusion) = call.settle(attempted) else {
             return (self.order).set_retrying(call.number, call.retry.is_in_doubt());
         };
         if let Some((state, transaction)) = report {

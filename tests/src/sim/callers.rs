@@ -5,8 +5,6 @@ mod caller;
 mod link;
 mod program;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use ringlite::{Result, Value};
 use ringlite_replica::Input;
 use ringlite_replica::request::{Reply, Request, RequestId, TransactionState, Work};
@@ -51,8 +49,6 @@ impl Callers {
                 ids: 0,
                 rounds: Vec::new(),
                 closing: Vec::new(),
-                unseen: BTreeMap::new(),
-                failed: BTreeSet::new(),
             },
             owners: Vec::new(),
         }
@@ -68,9 +64,6 @@ impl Callers {
         reply: Result<Reply>,
         state: TransactionState,
     ) {
-        if reply.is_err() {
-            self.world.failed.insert(id);
-        }
         let World { now, random, .. } = &mut self.world;
         let owner = self.owners[(id.session.0 - SESSIONS.start - 1) as usize];
         (self.all[owner].replies).send((id, reply, state), *now, random);
@@ -153,8 +146,6 @@ impl Cluster {
             _ => panic!("an id was expected: {row:?}"),
         };
         let ids = Vec::from_iter(rows.iter().map(id_of));
-        let world = &self.callers.world;
-        let rerun = world.failed.iter().filter_map(|id| world.unseen.get(id));
-        atomic_transactions::check(&world.rounds, &ids, &rerun.copied().collect());
+        atomic_transactions::check(&self.callers.world.rounds, &ids);
     }
 }

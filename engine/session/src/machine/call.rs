@@ -278,6 +278,11 @@ impl Call {
         Ok(())
     }
 
+    /// Whether it may still run if no attempt has committed.
+    pub(super) fn may_rerun(&self) -> bool {
+        self.member.is_none() && !self.traits.commits && self.instead_of_rerun.is_none()
+    }
+
     /// The result as its caller gets it.
     pub(super) fn explain(&self, result: Result<Reply>) -> Result<Reply> {
         match result {

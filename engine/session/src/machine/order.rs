@@ -10,6 +10,11 @@
 //!   calls, so that the calls in flight never belong to two transactions.
 //! - A retry whose earlier attempt may have committed. It waits at the leader, outside the
 //!   session's queue. The leader keeps such retries in order, so they may follow each other.
+//!
+//! A write that has failed, or has changed nothing, leaves no record. If its reply is lost, a retry
+//! would run it after the later writes that have committed. So several writes with lost replies are
+//! *postponed*: each is first only looked up, in any order. One that has not committed starts over
+//! once it is known that no later one has, and otherwise fails.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +34,8 @@ pub(super) struct CallOrder {
     begin_count: usize,
     /// The calls that must not be sent, with their errors.
     cancelled: BTreeMap<u64, Error>,
+    /// The number of the latest call that has ended, and may have committed.
+    overtaken_below: u64,
     woken: Vec<u64>,
 }
 
@@ -41,6 +48,10 @@ struct Entry {
     /// Where it is in flight.
     sent_to: Option<Destination>,
     is_retry: bool,
+    /// Whether one of its attempts may have committed, or still may.
+    may_commit: bool,
+    /// Whether it is looked up, or has been and has not been sent again.
+    is_postponed: bool,
     /// Whether a later call has been sent after its last attempt.
     is_followed: bool,
     /// Whether a call that commits its transaction has been sent after it.
@@ -56,6 +67,16 @@ pub(super) enum Follows {
     CallTo(Destination),
     /// A call that has to be sent, or to return, first.
     Unknown,
+}
+
+/// Whether a call that has lost a reply may run again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rerun {
+    Allowed,
+    /// A later call has yet to find out whether it has committed.
+    Undecided,
+    /// A later call may have committed.
+    Overtaken,
 }
 
 impl CallOrder {
@@ -99,6 +120,35 @@ impl CallOrder {
         }
     }
 
+    /// Postpones a call whose reply is lost, unless it is the only such write. Returns whether it
+    /// is postponed.
+    pub(super) fn postpone(&mut self, number: u64) -> bool {
+        let is_postponed = self.ordered.range(..=number).any(|(_, it)| it.is_postponed)
+            || self.rerun(number) != Rerun::Allowed;
+        self.change(number, |entry| entry.is_postponed = is_postponed);
+        is_postponed
+    }
+
+    pub(super) fn is_postponed(&self, number: u64) -> bool {
+        (self.ordered.get(&number)).is_some_and(|entry| entry.is_postponed)
+    }
+
+    pub(super) fn rerun(&self, number: u64) -> Rerun {
+        if number < self.overtaken_below {
+            Rerun::Overtaken
+        } else if (self.ordered.range(number + 1..)).any(|(_, it)| it.may_commit) {
+            Rerun::Undecided
+        } else {
+            Rerun::Allowed
+        }
+    }
+
+    /// Records that no attempt of a call has committed.
+    pub(super) fn note_not_committed(&mut self, number: u64) {
+        self.change(number, |entry| entry.may_commit = false);
+        self.wake_first_from(0);
+    }
+
     /// Whether a call that cannot be sent waits for an earlier one to return, and not for a leader.
     pub(super) fn waits_for_reply(&self, number: u64) -> bool {
         let first = self.ordered.range(..number).next();
@@ -110,8 +160,11 @@ impl CallOrder {
     }
 
     /// Records that a call is about to be sent.
-    pub(super) fn note_dispatch(&mut self, number: u64) {
-        self.change(number, |entry| entry.is_followed = false);
+    pub(super) fn note_dispatch(&mut self, number: u64, may_commit: bool) {
+        self.change(number, |entry| {
+            (entry.is_followed, entry.may_commit) = (false, may_commit);
+            entry.is_postponed &= entry.is_retry;
+        });
         if let Some((_, before)) = self.ordered.range_mut(..number).next_back() {
             before.is_followed = true;
         }
@@ -126,6 +179,7 @@ impl CallOrder {
     pub(super) fn set_retrying(&mut self, number: u64, is_in_doubt: bool) {
         self.change(number, |entry| {
             (entry.sent_to, entry.is_retry) = (None, is_in_doubt);
+            entry.may_commit = is_in_doubt;
         });
     }
 
@@ -192,6 +246,12 @@ impl CallOrder {
     fn take(&mut self, number: u64) -> Option<Entry> {
         let entry = self.ordered.remove(&number)?;
         self.begin_count -= usize::from(entry.begins);
+        if entry.may_commit {
+            self.overtaken_below = self.overtaken_below.max(number);
+        }
+        if entry.is_postponed {
+            self.wake_first_from(0);
+        }
         self.woken.extend(entry.is_waiting.then_some(number));
         self.wake_first_from(number);
         Some(entry)

@@ -99,6 +99,14 @@ impl Retry {
         self.attempt = Attempt::ResumeOnly;
     }
 
+    /// Continues as a new write, after a lookup has shown that nothing has committed.
+    pub(super) fn start_over(&mut self) {
+        if let Some(write) = self.write.take() {
+            write.finish();
+        }
+        (self.attempt, self.deadline) = (Attempt::First, None);
+    }
+
     /// The time to wait before another attempt.
     ///
     /// # Errors

@@ -165,26 +165,61 @@ fn a_rejected_check_is_not_passed() {
     assert!(client.start(INSERT).1.instead.is_some());
 }
 
+impl Client {
+    /// Calls whose replies are lost.
+    fn with_lost<const COUNT: usize>(statements: [&str; COUNT]) -> (Self, [Call; COUNT]) {
+        let mut client = Self::new(AfterLoss::Autocommit);
+        let mut calls = statements.map(|sql| client.start(sql).0);
+        calls.iter_mut().for_each(|call| client.lose_link(call));
+        (client, calls)
+    }
+
+    /// Sends a call, and returns whether the leader may run it.
+    #[track_caller]
+    fn may_run(&mut self, call: &mut Call) -> bool {
+        let dispatch = self.send(call);
+        let tag = call.tag(&dispatch, Some(&self.ids));
+        !format!("{tag:?}").contains("ResumeOnly")
+    }
+}
+
 #[test]
-fn a_rejected_retry_does_not_run_after_the_call_that_has_followed_it() {
-    let mut client = Client::new(AfterLoss::Autocommit);
-    let mut calls = [(); 2].map(|()| {
-        let retry = Retry::new(LEADER_TIMEOUT, WriteId::Automatic);
-        let mut call = Call::new(&Work::execute(INSERT, Vec::new()), true).with_retry(retry);
-        client.machine.issue(&mut call);
-        client.send(&mut call);
-        call
-    });
-    calls.iter_mut().for_each(|call| client.lose_link(call));
-    calls.iter_mut().for_each(|call| drop(client.send(call)));
-    let [first, _] = &mut calls;
+fn a_write_that_has_committed_nothing_does_not_run_after_a_later_one() {
+    let (mut client, [mut delete, mut insert]) = Client::with_lost(["DELETE FROM t", INSERT]);
+    assert!(!client.may_run(&mut delete) && !client.may_run(&mut insert));
+    client.reply(&mut delete, Ok(Reply::NotCommitted), State::None);
+    assert!(client.waits(&mut delete));
+    client.reply(&mut insert, Ok(Reply::Done), State::None);
+    client.result(&mut insert).unwrap();
+    let error = Error::NotLeader { leader: None };
+    assert_eq!(client.result(&mut delete), Err(error));
+}
+
+#[test]
+fn lost_calls_run_again_in_order_if_none_has_committed() {
+    let (mut client, mut calls) = Client::with_lost([INSERT, "SELECT 1", INSERT]);
+    let [first, read, last] = &mut calls;
+    assert!(!client.may_run(first) && client.waits(read) && !client.may_run(last));
+    client.reply(last, Ok(Reply::NotCommitted), State::None);
+    assert!(client.waits(last));
+    // A rejected lookup is repeated.
     client.reply(first, Err(Error::write_lock_held()), State::None);
     assert!(matches!(client.next(first), Action::Pause(_)));
-    let dispatch = client.send(first);
-    let tag = first.tag(&dispatch, Some(&client.ids)).unwrap();
-    assert!(format!("{tag:?}").contains("ResumeOnly"), "{tag:?}");
+    assert!(!client.may_run(first));
     client.reply(first, Ok(Reply::NotCommitted), State::None);
-    assert_eq!(client.result(first), Err(Error::write_lock_held()));
+    assert!(client.waits(last));
+    assert!(calls.iter_mut().all(|call| client.may_run(call)));
+}
+
+/// Its lookup would run the statements after its last commit.
+#[test]
+fn a_script_is_not_resumed_after_a_later_write() {
+    let script = "DELETE FROM u; DELETE FROM t";
+    let (mut client, [mut script, mut insert]) = Client::with_lost([script, INSERT]);
+    assert!(client.waits(&mut script) && !client.may_run(&mut insert));
+    client.reply(&mut insert, Ok(Reply::Done), State::None);
+    client.result(&mut insert).unwrap();
+    assert_eq!(client.result(&mut script), Err(Error::OutcomeUnknown));
 }
 
 #[test]

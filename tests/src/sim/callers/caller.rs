@@ -1,6 +1,6 @@
 //! A caller that drives the real client machine over a simulated link.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use ringlite::internals::machine::{
@@ -40,10 +40,6 @@ pub(super) struct World {
     pub(super) rounds: Vec<Round>,
     /// The links that their callers have left.
     pub(super) closing: Vec<Link>,
-    /// The writes whose replies a broken link has lost, by their requests.
-    pub(super) unseen: BTreeMap<RequestId, i64>,
-    /// The requests to which a node has replied with an error.
-    pub(super) failed: BTreeSet<RequestId>,
 }
 
 /// A call whose future exists.
@@ -333,9 +329,6 @@ impl Caller {
         for future in self.futures.values_mut() {
             if let State::InFlight { to, .. } = future.state {
                 future.state = State::Delivered(to, Delivery::Lost);
-                if let Statement::Write(id) | Statement::SlowWrite(id) = future.statement {
-                    world.unseen.extend(future.request.zip(Some(id)));
-                }
             }
         }
     }

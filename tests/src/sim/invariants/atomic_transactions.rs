@@ -4,7 +4,7 @@
 //! Each write inserts a row with its own id. Rows are never deleted, so one that was ever visible
 //! is there at the end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// What the caller of a write or of a COMMIT has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +25,8 @@ pub(crate) struct Round {
     pub(crate) commit: Option<Seen>,
 }
 
-/// `rows` has the ids in the order of their insertion. The writes `rerun` have failed once, and
-/// their callers have lost that reply. As documented, those may succeed after later ones.
-pub(crate) fn check(rounds: &[Round], rows: &[i64], rerun: &BTreeSet<i64>) {
+/// `rows` has the ids in the order of their insertion.
+pub(crate) fn check(rounds: &[Round], rows: &[i64]) {
     let mut positions = BTreeMap::new();
     for (position, id) in rows.iter().enumerate() {
         let is_new = positions.insert(*id, position).is_none();
@@ -59,7 +58,7 @@ pub(crate) fn check(rounds: &[Round], rows: &[i64], rerun: &BTreeSet<i64>) {
                 Seen::Failure,
                 "write {id} was rejected, and is visible: {round:?}"
             );
-            if *seen == Seen::Success && !rerun.contains(id) {
+            if *seen == Seen::Success {
                 let last = last_of_caller.insert(round.caller, position);
                 assert!(
                     last < Some(position),

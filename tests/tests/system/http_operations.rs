@@ -309,6 +309,7 @@ fn a_namespace_of_hrana_selects_an_existing_database() {
     let (_directory, _nodes, addresses) = cluster(2, &[]);
     let script = "CREATE TABLE t AS SELECT 'of north' AS a;";
     call(&addresses[0], "POST /db/load?database=north", script).expect(200);
+    execute(&addresses[0], "CREATE TABLE t AS SELECT 'of main' AS a");
     let body = r#"{"requests": [{"type": "execute", "stmt": {"sql": "SELECT a FROM t"}}]}"#;
     for node in &addresses {
         let read = |path: &str, name: &str| {
@@ -316,6 +317,9 @@ fn a_namespace_of_hrana_selects_an_existing_database() {
             call_with(node, &format!("POST {path}/v2/pipeline"), &header, body)
         };
         assert!(read("", "north").expect(200).text().contains("of north"));
+        for (path, row) in [("", "of main"), ("/hrana/north", "of north")] {
+            assert!(read(path, "default").expect(200).text().contains(row));
+        }
         read("", "south").expect(404);
         read("/hrana/south", "north").expect(400);
     }

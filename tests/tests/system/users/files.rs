@@ -73,3 +73,15 @@ fn a_single_node_names_a_remedy_that_works() {
     guarded.user(&["add", "root"]).succeeded();
     assert_knows_users(&guarded, 0);
 }
+
+#[test]
+fn a_restore_does_not_replace_the_users() {
+    let guarded = with_database(1);
+    let (address, copy) = (&guarded.nodes.nodes[0].address, guarded.path().join("app"));
+    let copy = copy.to_str().unwrap();
+    (guarded.run_as("root", &["backup", address, "app", copy], "")).succeeded();
+    let restore = ["restore", "--replace", address, "ringlite.users", copy];
+    let refused = guarded.run_as("root", &restore, "");
+    assert!(refused.refusal().contains("not authorized"), "{refused:?}");
+    assert_knows_users(&guarded, 0);
+}

@@ -353,19 +353,17 @@ impl ClientMachine {
             return Ok(Follows::Nothing);
         }
         let (number, is_in_doubt) = (call.number, call.retry.is_in_doubt());
-        let looks_up = is_in_doubt && self.order.postpone(number);
-        // The lookup of a script runs the statements after its last commit.
-        if self.order.is_postponed(number) && (!looks_up || call.traits.is_script) {
+        if is_in_doubt && self.order.postpone(number) {
+            call.retry.only_look_up();
+            return Ok(Follows::Nothing);
+        }
+        if self.order.is_postponed(number) {
             let overtaken = Error::NotLeader { leader: None };
             match self.order.rerun(number) {
                 Rerun::Allowed => {}
                 Rerun::Undecided => return Ok(Follows::Unknown),
                 Rerun::Overtaken => return Err(call.retry.unless_in_doubt(overtaken)),
             }
-        }
-        if looks_up {
-            call.retry.only_look_up();
-            return Ok(Follows::Nothing);
         }
         Ok(self.order.follows(number, is_in_doubt))
     }
@@ -478,6 +476,10 @@ impl ClientMachine {
         let sql = call.sql.clone();
         if report.is_some() {
             self.first_session.get_or_insert(to);
+        }
+        let is_rejected = matches!(&attempted, Err(Failure::Final(error)) if error.is_retryable());
+        if is_rejected && !is_in_doubt && !call.traits.is_script {
+            self.order.note_not_committed(call.number);
         }
         if matches!(attempted, Ok(Reply::NotCommitted)) {
             self.order.note_not_committed(call.number);

@@ -3,11 +3,12 @@
 //! A session runs requests in the order in which it gets them. But after a leader change each call
 //! retries separately. So a call is sent only after its predecessor, and only to the same session.
 //!
-//! Two kinds of call must have returned before a later one is sent:
+//! Three kinds of call must have returned before a later one is sent:
 //!
 //! - One that begins a transaction. If its future is dropped, the transaction is rolled back, along
 //!   with any write that had already run in it and been acknowledged. It also waits for all earlier
 //!   calls, so that the calls in flight never belong to two transactions.
+//! - A script that may commit. Its retry would run the statements after its last commit.
 //! - A retry whose earlier attempt may have committed. It waits at the leader, outside the
 //!   session's queue. The leader keeps such retries in order, so they may follow each other.
 //!
@@ -45,6 +46,7 @@ struct Entry {
     /// Whether its caller may have issued later calls that rely on its transaction.
     is_relied_on: bool,
     ends: bool,
+    is_script: bool,
     /// Where it is in flight.
     sent_to: Option<Destination>,
     is_retry: bool,
@@ -92,6 +94,7 @@ impl CallOrder {
             let (entry, traits) = (self.ordered.entry(number).or_default(), call.traits);
             entry.is_relied_on = traits.begins && call.is_pipelined;
             (entry.begins, entry.ends) = (traits.begins, traits.ends);
+            entry.is_script = traits.is_script;
             self.begin_count += usize::from(traits.begins);
         } else {
             self.unordered_count += 1;
@@ -115,6 +118,7 @@ impl CallOrder {
             None if begins && self.unordered_count > 0 => Follows::Unknown,
             None => Follows::Nothing,
             Some((_, before)) if begins || before.begins => Follows::Unknown,
+            Some((_, before)) if before.is_script && before.may_commit => Follows::Unknown,
             Some((_, before)) if before.is_retry && !is_retry => Follows::Unknown,
             Some((_, before)) => before.sent_to.map_or(Follows::Unknown, Follows::CallTo),
         }

@@ -211,15 +211,33 @@ fn lost_calls_run_again_in_order_if_none_has_committed() {
     assert!(calls.iter_mut().all(|call| client.may_run(call)));
 }
 
-/// Its lookup would run the statements after its last commit.
+/// Its retry would run the statements after its last commit.
 #[test]
-fn a_script_is_not_resumed_after_a_later_write() {
-    let script = "DELETE FROM u; DELETE FROM t";
-    let (mut client, [mut script, mut insert]) = Client::with_lost([script, INSERT]);
-    assert!(client.waits(&mut script) && !client.may_run(&mut insert));
-    client.reply(&mut insert, Ok(Reply::Done), State::None);
-    client.result(&mut insert).unwrap();
-    assert_eq!(client.result(&mut script), Err(Error::OutcomeUnknown));
+fn no_call_follows_a_script_that_has_not_returned() {
+    let mut client = Client::new(AfterLoss::Autocommit);
+    let (mut script, _) = client.start("DELETE FROM u; DELETE FROM t");
+    let mut insert = client.issue(INSERT);
+    assert!(client.waits(&mut insert));
+    client.lose_link(&mut script);
+    assert!(client.may_run(&mut script) && client.waits(&mut insert));
+    client.reply(&mut script, Ok(Reply::Done), State::None);
+    client.result(&mut script).unwrap();
+    assert!(!client.waits(&mut insert));
+}
+
+#[test]
+fn a_later_read_or_rejected_write_does_not_keep_a_write_from_running_again() {
+    for (sql, reply) in [
+        ("WITH a AS (SELECT 1) SELECT * FROM a", Ok(Reply::Done)),
+        (INSERT, Err(Error::write_lock_held())),
+    ] {
+        let mut client = Client::new(AfterLoss::Autocommit);
+        let [mut first, mut later] = [INSERT, sql].map(|sql| client.start(sql).0);
+        client.reply(&mut later, reply, State::None);
+        drop(client.result(&mut later));
+        client.lose_link(&mut first);
+        assert!(client.may_run(&mut first), "{sql}");
+    }
 }
 
 #[test]

@@ -225,3 +225,18 @@ fn a_rebuild_hides_no_deferred_violation() {
         }
     }
 }
+
+#[test]
+fn an_old_orphan_fails_no_transaction_that_drops_no_permanent_table() {
+    let (_directory, node) = start();
+    let database = family(&node, "app", "DEFERRABLE INITIALLY DEFERRED");
+    let orphan = "PRAGMA foreign_keys = OFF; INSERT INTO c VALUES (9); PRAGMA foreign_keys = ON";
+    database.execute(orphan, ()).unwrap();
+    for other in [
+        "ALTER TABLE c ADD COLUMN b",
+        "CREATE TEMP TABLE u (a); DROP TABLE u",
+    ] {
+        let sql = format!("{other}; INSERT INTO c (p) VALUES (3); DELETE FROM c WHERE p = 3");
+        database.write(|tx| tx.execute_batch(&sql)).unwrap();
+    }
+}

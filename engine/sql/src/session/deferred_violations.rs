@@ -1,7 +1,7 @@
 //! Keeps a table rebuild from hiding a violation of a deferred foreign key.
 //!
-//! SQLite only counts such violations. A DROP or ALTER without foreign keys leaves orphans that it
-//! has not counted, and it still subtracts each one that gets a parent again. The count of a
+//! SQLite only counts such violations. A DROP TABLE without foreign keys leaves orphans that it has
+//! not counted, and it still subtracts each one that gets a parent again. The count of a
 //! transaction that has both is therefore unreliable, and its commit checks the rows instead.
 
 use ringlite_changes::tables::Queries as _;
@@ -14,12 +14,13 @@ use rusqlite::ffi;
 
 use super::connection::SessionConnection;
 use crate::statement::{Control, Statement};
+use crate::subject::Subject;
 
 /// What the open transaction has done.
 #[derive(Default)]
 pub(super) struct DeferredViolations {
     began_with_savepoint: bool,
-    /// Whether it has run a DROP or an ALTER without foreign keys.
+    /// Whether it has dropped a permanent table without foreign keys.
     may_have_orphans: bool,
     /// Whether SQLite has counted a violation at that time or later.
     is_count_unreliable: bool,
@@ -44,7 +45,8 @@ impl DeferredViolations {
             };
             return Ok(());
         }
-        self.may_have_orphans |= is_exempt;
+        self.may_have_orphans |= is_exempt
+            && matches!(statement.subject(), Some(Subject::DropTable(it)) if it.schema != "temp");
         if self.may_have_orphans && are_counted(connection) {
             self.is_count_unreliable = true;
             return Ok(());

@@ -24,7 +24,7 @@ const DATE_WORDS: [&str; 8] = [
 ];
 
 /// A column with such a word in its name is expected to have versions.
-const VERSION_WORDS: [&str; 5] = ["version", "ver", "release", "revision", "rev"];
+const VERSION_WORDS: [&str; 4] = ["version", "ver", "release", "revision"];
 
 /// A real has every integer up to this one.
 const EXACT_MAX: u64 = 1 << 53;

@@ -14,6 +14,8 @@ import pytest
 import sqlalchemy as sa
 from alembic import command
 from alembic.config import Config
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 from harness import EXAMPLES, Cluster, until
 
 EXAMPLE = EXAMPLES / "sqlalchemy"
@@ -60,6 +62,23 @@ def test_a_rebuild_keeps_child_rows(
         connection.execute(sa.delete(bank.Account))
     assert scalar(engine, "SELECT count(*) FROM transfers") == 0
     command.downgrade(config, "base")
+
+
+def test_two_rebuilds_in_one_migration_keep_child_rows(engine: sa.Engine) -> None:
+    with engine.begin() as connection:
+        for sql in (
+            "CREATE TABLE a (id INTEGER PRIMARY KEY)",
+            "CREATE TABLE b (id INTEGER PRIMARY KEY REFERENCES a (id) ON DELETE CASCADE)",
+            "CREATE TABLE c (id INTEGER PRIMARY KEY REFERENCES b (id) ON DELETE CASCADE)",
+            *(f"INSERT INTO {table} VALUES (1)" for table in "abc"),
+        ):
+            connection.exec_driver_sql(sql)
+    with engine.begin() as connection:
+        operations = Operations(MigrationContext.configure(connection))
+        for table in "ab":
+            with operations.batch_alter_table(table, recreate="always") as batch:
+                batch.add_column(sa.Column("added", sa.Integer))
+    assert scalar(engine, "SELECT count(*) FROM a JOIN b USING (id) JOIN c USING (id)") == 1
 
 
 def test_a_failed_migration_leaves_nothing(engine: sa.Engine, config: Config) -> None:

@@ -1,5 +1,6 @@
 """The backend, with the models of the example."""
 
+import copy
 import datetime
 import decimal
 import os
@@ -119,6 +120,19 @@ def test_a_rebuild_keeps_child_rows_and_foreign_keys() -> None:
     assert texts() == ["Tea"]
     with pytest.raises(IntegrityError), transaction.atomic():
         Choice.objects.create(question_id=9, text="Orphan")
+    assert texts() == ["Tea"]
+
+
+@pytest.mark.usefixtures("choice")
+def test_two_rebuilds_in_one_migration_keep_child_rows() -> None:
+    with connection.schema_editor() as editor:
+        for model in (Choice, Question):
+            field = model._meta.get_field("text")
+            assert isinstance(field, models.Field)
+            optional = copy.copy(field)
+            optional.null = True
+            editor.alter_field(model, field, optional)
+            editor.alter_field(model, optional, field)
     assert texts() == ["Tea"]
 
 

@@ -15,7 +15,7 @@ import { Cluster, PATIENCE } from "../nodes.js";
 const MODULES = fileURLToPath(new URL("node_modules", import.meta.url));
 
 /**
- * Pushes a schema in which the name of an author has these modifiers.
+ * Pushes a schema in which the names of authors and of shelves have these modifiers.
  * @param {string} project
  * @param {string} url
  * @param {string} modifiers
@@ -31,7 +31,10 @@ async function push(project, url, modifiers) {
   const schema = `import { integer, sqliteTable, text } from "drizzle-orm/sqlite-core";
     export const author = sqliteTable("author", {
       id: integer().primaryKey(), name: text()${modifiers} });
+    export const shelf = sqliteTable("shelf", {
+      id: integer().primaryKey(), name: text()${modifiers} });
     export const book = sqliteTable("book", {
+      shelf: integer().references(() => shelf.id, { onDelete: "cascade" }),
       author: integer().references(() => author.id, { onDelete: "cascade" }) });`;
   writeFileSync(join(project, "schema.js"), schema);
   const command = [join(MODULES, "drizzle-kit", "bin.cjs"), "push", "--force"];
@@ -40,7 +43,7 @@ async function push(project, url, modifiers) {
   assert.match(stdout, /Changes applied/, stderr);
 }
 
-test("a push rebuilds a table and keeps its child rows", async (context) => {
+test("a push rebuilds two tables and keeps their child rows", async (context) => {
   const cluster = await Cluster.start();
   context.after(() => cluster.close());
   // There the schema finds its imports.
@@ -50,10 +53,12 @@ test("a push rebuilds a table and keeps its child rows", async (context) => {
   const client = createClient({ url });
   await push(project, url, "");
   await client.executeMultiple(`PRAGMA capture_changes = '*';
-    INSERT INTO author VALUES (1, 'a'); INSERT INTO book VALUES (1), (1)`);
+    INSERT INTO author VALUES (1, 'a'); INSERT INTO shelf VALUES (1, 'a');
+    INSERT INTO book VALUES (1, 1), (1, 1)`);
   await push(project, url, ".notNull()");
   const { rows } = await client.execute(`SELECT count(*),
     (SELECT "notnull" FROM pragma_table_info('author') WHERE name = 'name'),
+    (SELECT "notnull" FROM pragma_table_info('shelf') WHERE name = 'name'),
     (SELECT count(*) FROM sqlite_schema) FROM book`);
-  assert.deepEqual(Array.from(rows[0]), [2, 1, 3]);
+  assert.deepEqual(Array.from(rows[0]), [2, 1, 1, 4]);
 });

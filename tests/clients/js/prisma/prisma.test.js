@@ -1,6 +1,9 @@
 // Prisma with its libSQL adapter, as it is published. All requests go to a follower.
 
 import assert from "node:assert/strict";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, before, test } from "node:test";
 
 import { PrismaLibSql } from "@prisma/adapter-libsql";
@@ -9,6 +12,7 @@ import { PrismaClient } from "@prisma/client";
 import { transferDuringFailovers } from "../bank.js";
 import { Cluster, PATIENCE } from "../nodes.js";
 import { runProgram } from "../programs.js";
+import { migrate } from "./example/migrate.js";
 
 const EXAMPLE = new URL("example/main.js", import.meta.url);
 
@@ -31,6 +35,42 @@ test("Prisma's example migrates once", async () => {
   const environment = { DATABASE_URL: await cluster.follower() };
   assert.equal(await runProgram(EXAMPLE, environment), "1: 90\n2: 110\n");
   assert.equal(await runProgram(EXAMPLE, environment), "1: 80\n2: 120\n");
+});
+
+test("a migration in Prisma's form rebuilds two tables and keeps their child rows", async (context) => {
+  const [project, previous] = [mkdtempSync(join(tmpdir(), "prisma-")), process.cwd()];
+  process.chdir(project);
+  context.after(() => {
+    process.chdir(previous);
+    rmSync(project, { recursive: true });
+  });
+  const tables = Object.entries({
+    a: "(id INTEGER PRIMARY KEY)",
+    b: "(id INTEGER PRIMARY KEY REFERENCES a ON DELETE CASCADE)",
+    c: "(id INTEGER PRIMARY KEY REFERENCES b ON DELETE CASCADE)",
+  });
+  const creations = tables.map(
+    ([name, columns]) => `CREATE TABLE ${name} ${columns}; INSERT INTO ${name} VALUES (1);`,
+  );
+  const rebuilds = tables.slice(0, 2).map(
+    ([name, columns]) => `CREATE TABLE new_${name} ${columns};
+      INSERT INTO new_${name} SELECT * FROM ${name};
+      DROP TABLE ${name}; ALTER TABLE new_${name} RENAME TO ${name};`,
+  );
+  const url = await cluster.follower();
+  mkdirSync("migrations");
+  writeFileSync("migrations/1.sql", creations.join(""));
+  await migrate({ url });
+  writeFileSync(
+    "migrations/2.sql",
+    `PRAGMA defer_foreign_keys=ON; PRAGMA foreign_keys=OFF; ${rebuilds.join("")}
+    PRAGMA foreign_keys=ON; PRAGMA defer_foreign_keys=OFF;`,
+  );
+  await migrate({ url });
+  const prisma = connect(url);
+  context.after(() => prisma.$disconnect());
+  const joined = await prisma.$queryRaw`SELECT id FROM a JOIN b USING (id) JOIN c USING (id)`;
+  assert.equal(/** @type {unknown[]} */ (joined).length, 1);
 });
 
 test("Prisma follows relations, rolls back, and reports violated constraints", async () => {

@@ -51,6 +51,11 @@ fn every_form_of_a_rebuild_keeps_child_rows() {
     let create = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);";
     for rebuild in [
         REBUILD,
+        &format!(
+            "{REBUILD}; CREATE TABLE new_other (id REFERENCES parent ON DELETE CASCADE);
+             INSERT INTO new_other SELECT * FROM other; DROP TABLE other;
+             ALTER TABLE new_other RENAME TO other"
+        ),
         &format!("DROP TABLE parent; {create}"),
         "DROP TABLE parent; CREATE TABLE parent AS SELECT 1 AS id",
         &format!(

@@ -137,6 +137,11 @@ fn a_compilation_is_repeated_while_a_virtual_table_finds_the_schema_changed() {
 #[test]
 fn sql_that_runs_itself_fails_at_the_depth_limit() {
     let (_directory, mut sql) = with_extension();
+    // A busy machine can take longer than the timeout to get that deep.
+    sql.set_limits(RunLimits {
+        statement_time: Duration::ZERO,
+        ..RunLimits::default()
+    });
     let endless = "SELECT run_sql(a) FROM t";
     write_as(
         &mut sql,

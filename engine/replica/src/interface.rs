@@ -194,11 +194,9 @@ pub enum Input {
         /// The database.
         database: DatabaseId,
     },
-    /// All pages of all databases were read since this request, and are intact.
-    FilesVerified {
-        /// The [`requested_verification`](crate::Replica::requested_verification).
-        request: u64,
-    },
+    /// All pages in all of this node's shards were read recently, and none is known to be corrupt
+    /// now. See [`wants_verification`](crate::Replica::wants_verification).
+    FilesVerified,
     /// This node's disk has failed a [`DatabaseEffect::WriteRestore`].
     RestoreFailed {
         /// The restore.

@@ -65,7 +65,7 @@ impl Cluster {
     /// Reads all files for a membership change, after a random delay.
     fn verify_files(&mut self, at: usize) -> Option<()> {
         let process = self.nodes[at].process.as_ref()?;
-        let request = process.replica().requested_verification()?;
+        process.replica().wants_verification().then_some(())?;
         self.random.per_mille(100).then_some(())?;
         for database in process.replica().databases() {
             let check = check(process, database.id, 1)?;
@@ -73,7 +73,7 @@ impl Cluster {
             check.damaged().is_empty().then_some(())?;
         }
         let process = self.nodes[at].running();
-        process.answer(Input::FilesVerified { request });
+        process.answer(Input::FilesVerified);
         Some(())
     }
 

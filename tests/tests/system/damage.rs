@@ -355,6 +355,89 @@ fn the_last_voter_repairs_any_page_before_the_only_other_copy_leaves() {
     }
 }
 
+/// A sole voter and its standby. [`ROTTEN`] is in the files of their second shard.
+fn pair_with_two_shards(directory: &Path, arguments: &[&str], megabytes: usize) -> Nodes {
+    let mut nodes = Nodes::start(PROGRAM, directory, &[&["--shards=2"], arguments].concat());
+    nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
+    run(&nodes, FILL);
+    run(&nodes, "CREATE TABLE large (a)");
+    for _ in 0..megabytes {
+        run(&nodes, "INSERT INTO large VALUES (zeroblob(1 << 20))");
+    }
+    nodes.assert_identical(ROTTEN);
+    for node in [1, 0] {
+        nodes.stop(node);
+    }
+    nodes
+}
+
+fn spoil_second_shard(data: &Path) {
+    let path = data.join("shard-1/databases").join(ROTTEN);
+    let file = File::options().read(true).write(true).open(path);
+    flip(&file.unwrap(), 4 * PAGE_BYTES + 2000);
+}
+
+/// Starts both nodes, and waits until they are connected in both shards.
+fn restart_pair(nodes: &mut Nodes) {
+    nodes.restart(0);
+    nodes.restart(1);
+    for name in [SOUND, "rotten.neighbour"] {
+        nodes.leader().open(name).unwrap();
+        nodes.assert_identical(name);
+    }
+}
+
+/// At the rate of snapshots, the scan would outlast the request.
+#[test]
+fn the_last_voter_repairs_all_shards_before_the_first_removes_the_other_copy() {
+    for role in ["standby", "voter"] {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mut nodes = pair_with_two_shards(directory.path(), &[], 36);
+        spoil_second_shard(&nodes.nodes[0].data);
+        nodes.set_arguments(&["--shards=2", "--snapshot-rate=1MiB"]);
+        restart_pair(&mut nodes);
+        let other = &nodes.addresses()[1];
+        nodes.cluster(&["assign", other, role]).succeeded();
+        nodes.cluster(&["remove", other]).succeeded();
+        nodes.kill(1);
+        let mut client = nodes.leader();
+        client.open(ROTTEN).unwrap();
+        assert_eq!(scene::integer(&mut client, "SELECT sum(v) FROM t"), 999 * 5);
+    }
+}
+
+#[test]
+fn corruption_that_is_found_after_the_scan_delays_the_removal_of_the_other_copy() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = pair_with_two_shards(directory.path(), &FORGETS, 0);
+    restart_pair(&mut nodes);
+    let other = &nodes.addresses()[1];
+    for role in ["voter", "standby"] {
+        nodes.cluster(&["assign", other, role]).succeeded();
+    }
+    for node in &nodes.nodes {
+        spoil_second_shard(&node.data);
+    }
+    let mut client = nodes.leader();
+    client.open(ROTTEN).unwrap();
+    client.query("SELECT sum(v) FROM t", &[]).unwrap_err();
+    let wait_for_attempts = |count| {
+        wait_until("a failed repair", || {
+            let words = nodes.words(0);
+            let attempts = words.matches("cannot repair").count();
+            (attempts >= count).then_some(()).ok_or(words)
+        });
+    };
+    wait_for_attempts(2);
+    thread::scope(|scope| {
+        scope.spawn(|| nodes.cluster(&["remove", other]).succeeded());
+        wait_for_attempts(3);
+        assert_eq!(nodes.roles(), [1, 1, 0]);
+        nodes.leader().drop_database(ROTTEN).unwrap();
+    });
+}
+
 #[test]
 fn the_warning_about_a_corrupt_page_ends_with_that_page() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

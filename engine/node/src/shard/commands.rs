@@ -65,6 +65,8 @@ pub enum ShardCommand {
     Status(flume::Sender<Status>),
     /// The same without the names of the databases.
     Summary(flume::Sender<Status>),
+    /// Requests whether all pages are known to be intact, and starts a scan if that needs one.
+    VerifyFiles(flume::Sender<bool>),
     /// Requests the times of the stages of a commit.
     Stages(flume::Sender<Vec<StageTimes>>),
     /// Requests the causes of the slowest commits.
@@ -170,6 +172,7 @@ pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::Interrupt(_)
             | ShardCommand::Status(_)
             | ShardCommand::Summary(_)
+            | ShardCommand::VerifyFiles(_)
             | ShardCommand::Stages(_)
             | ShardCommand::SlowCommits(_)
             | ShardCommand::LongWork(_)
@@ -213,6 +216,7 @@ impl Shard {
                 ShardCommand::Read { name, reply } => drop(reply.send(self.read_database(&name))),
                 ShardCommand::Status(reply) => drop(reply.send(self.published(self.status()))),
                 ShardCommand::Summary(reply) => drop(reply.send(self.published(self.summary()))),
+                ShardCommand::VerifyFiles(reply) => drop(reply.send(self.repairs.verify_files())),
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
                 ShardCommand::SlowCommits(reply) => drop(reply.send(self.slow_commits())),
                 ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),
@@ -235,9 +239,7 @@ impl Shard {
                 ShardCommand::LocalBackup { database, chunks } => {
                     executor::spawn(back_up(Rc::clone(self), database, true, chunks)).detach();
                 }
-                ShardCommand::PinDatabases(wanted, to) => {
-                    drop(to.send(self.pin_databases(&wanted)));
-                }
+                ShardCommand::PinDatabases(wanted, to) => _ = to.send(self.pin_databases(&wanted)),
                 ShardCommand::TermAt(index, reply) => {
                     let _ = reply.send(self.with_replica(|replica| replica.term_at(index)));
                 }

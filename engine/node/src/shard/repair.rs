@@ -69,9 +69,11 @@ pub(super) struct Repairs {
     repairs_wrong_files: Cell<bool>,
     /// Whether the task that scans files for their first digests is running.
     scans_for_digests: Cell<bool>,
-    /// Whether the task that scans them for a membership change is running.
-    verifies_files: Cell<bool>,
-    /// The rate limit of each, which is that of snapshots.
+    /// Whether the task that asks all shards to verify their files is running.
+    verifies_node: Cell<bool>,
+    /// This shard's scan for that.
+    verification: Cell<Option<scan::Verification>>,
+    /// The rate limit of the first two tasks, which is that of snapshots.
     bytes_per_second: u64,
     replica: ReplicaHandle,
     sql: Rc<RefCell<Sql>>,
@@ -95,7 +97,8 @@ impl Repairs {
             saved: RefCell::default(),
             repairs_wrong_files: Cell::new(false),
             scans_for_digests: Cell::new(false),
-            verifies_files: Cell::new(false),
+            verifies_node: Cell::new(false),
+            verification: Cell::new(None),
             bytes_per_second: bytes_per_second.max(1),
             replica: replica.clone(),
             sql: Rc::clone(sql),
@@ -130,10 +133,8 @@ impl Repairs {
             self.scans_for_digests.set(true);
             executor::spawn(Rc::clone(self).scan_for_digests()).detach();
         }
-        if let Some(request) = self.replica.with(Replica::requested_verification)
-            && !self.verifies_files.replace(true)
-        {
-            executor::spawn(Rc::clone(self).verify_files(request)).detach();
+        if self.replica.with(Replica::wants_verification) && !self.verifies_node.replace(true) {
+            executor::spawn(Rc::clone(self).verify_node()).detach();
         }
     }
 

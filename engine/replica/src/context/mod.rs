@@ -14,15 +14,6 @@ use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Raft, Role, Term};
 use crate::log_window::LogWindow;
 use crate::{Config, DiskSpace, Effect};
 
-/// A leader's scan of all its pages, before it gives up another member's copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verification {
-    /// The runtime has been scanning since this tick.
-    Requested(u64),
-    /// It has found all pages intact, and ended at this tick.
-    Passed(u64),
-}
-
 /// The environment in which the parts of a replica work.
 pub(crate) struct Context {
     pub(crate) config: Config,
@@ -39,8 +30,10 @@ pub(crate) struct Context {
     pub(crate) impaired_leader: Option<(Term, u64)>,
     /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
     pub(crate) is_flushing: bool,
-    /// The scan that a membership change waits for. It ends with the term or the configuration.
-    pub(crate) verification: Option<Verification>,
+    /// Until this tick, a membership change waits for the verification of this node's files.
+    pub(crate) verification_wanted_until: u64,
+    /// Until this tick, the files of all its shards count as intact.
+    pub(crate) verified_until: u64,
     /// The state of this node's disk.
     pub(crate) disk_space: DiskSpace,
     /// What is left of the last [`Input::SpaceForDatabases`](crate::Input::SpaceForDatabases).
@@ -67,7 +60,8 @@ impl Context {
             serving: false,
             impaired_leader: None,
             is_flushing: false,
-            verification: None,
+            verification_wanted_until: 0,
+            verified_until: 0,
             disk_space: DiskSpace::default(),
             space_for_databases: u64::MAX,
             effects: VecDeque::new(),

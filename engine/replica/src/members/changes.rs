@@ -107,17 +107,19 @@ impl Members {
         // The other voter has not taken over, perhaps because its files are damaged.
         let abandons_last = removes_own_vote(context, &goal.wanted)
             && context.raft.configuration().voter_count() == 2;
-        let step = next_step(context, catalogue, goal).map(|step| match step {
+        let step = next_step(context, catalogue, goal).and_then(|step| match step {
             Step::Change(change) if loses_quorum(context, &change) => {
-                Step::Wait(BusyReason::QuorumAtRisk)
+                Ok(Step::Wait(BusyReason::QuorumAtRisk))
             }
-            Step::Change(change) if abandons_last || awaits_verification(context, &change) => {
-                Step::Wait(BusyReason::PagesUnverified)
-            }
-            Step::Change(change) => self
-                .after_other_shards(context, change)
-                .map_or(Step::Wait(BusyReason::VoteNeeded), Step::Change),
-            step => step,
+            Step::Change(_) if abandons_last => Err(no_successor()),
+            Step::Change(change) => Ok(match self.after_other_shards(context, change) {
+                None => Step::Wait(BusyReason::VoteNeeded),
+                Some(change) if awaits_verification(context, &change) => {
+                    Step::Wait(BusyReason::PagesUnverified)
+                }
+                Some(change) => Step::Change(change),
+            }),
+            step => Ok(step),
         });
         let proposed = match step {
             Ok(Step::Change(change)) => context.raft.change_membership(&change),
@@ -556,6 +558,14 @@ fn is_transient(error: &ChangeError) -> bool {
             | ChangeError::InProgress { .. }
             | ChangeError::Transferring { .. }
             | ChangeError::Unfit(_)
+    )
+}
+
+fn no_successor() -> Error {
+    rejected(
+        "the only other voter has not taken over leadership, so the leader keeps its vote: check \
+         that voter's status and log, and try again"
+            .to_owned(),
     )
 }
 

@@ -2,11 +2,12 @@
 
 use ringlite_raft::{MemberRole, MembershipChange, NodeId};
 
-use crate::context::{Context, Verification};
+use crate::context::Context;
 use crate::member::Member;
 
-/// How long a scan counts. It may outlast its request, which an operator then has to repeat.
-const VERIFIED_TICKS: u64 = 10 * 60 * 1_000 / crate::TICK_MS;
+/// How long a request for a verification lasts, and its result. Corruption may be found at any
+/// time, so each change asks again. The runtime remembers its scan for longer.
+pub(crate) const VERIFICATION_TICKS: u64 = 1_000 / crate::TICK_MS;
 
 /// The voter that loses its vote through a change.
 pub(super) fn voter_lost_by(change: &MembershipChange, members: &[Member]) -> Option<NodeId> {
@@ -26,18 +27,17 @@ pub(super) fn loses_quorum(context: &Context, change: &MembershipChange) -> bool
     voter_lost_by(change, &context.members()).is_some_and(|voter| !context.can_spare(voter))
 }
 
-/// Whether a change has to wait until this leader has read all its pages and repaired the corrupt
+/// Whether a change has to wait until this node has read all its pages and repaired the corrupt
 /// ones, because it takes away a copy and leaves no other voter. If so, it requests that scan.
+///
+/// The first shard asks for all shards: a member may be stopped as soon as that has removed it.
 pub(super) fn awaits_verification(context: &mut Context, change: &MembershipChange) -> bool {
-    if !takes_copy_from_last_voter(context, change) {
-        return false;
+    let waits =
+        context.now >= context.verified_until && takes_copy_from_last_voter(context, change);
+    if waits {
+        context.verification_wanted_until = context.now + VERIFICATION_TICKS;
     }
-    match context.verification {
-        Some(Verification::Passed(at)) if context.now < at + VERIFIED_TICKS => return false,
-        Some(Verification::Requested(_)) => {}
-        _ => context.verification = Some(Verification::Requested(context.now)),
-    }
-    true
+    waits
 }
 
 fn takes_copy_from_last_voter(context: &Context, change: &MembershipChange) -> bool {

@@ -32,6 +32,7 @@ use leadership_transfer::LeadershipTransfer;
 pub(crate) use leadership_transfer::{Progress as TransferProgress, Purpose, successor_timed_out};
 pub use level::FormatLevels;
 pub(crate) use level::PeerLevels;
+pub(crate) use lost_voter::VERIFICATION_TICKS;
 pub use preferred_leader::Hold;
 use preferred_leader::Preference;
 pub(crate) use preferred_leader::preferred_standby;

@@ -13,7 +13,7 @@ use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId}
 
 use super::Members;
 use super::leadership_transfer::Purpose;
-use super::lost_voter::{awaits_verification, voter_lost_by};
+use super::lost_voter::voter_lost_by;
 use super::settings::Settings;
 use crate::context::Context;
 use crate::member::Member;
@@ -152,7 +152,7 @@ impl Members {
             // As many voters as possible are kept until their replacements vote.
             let stays =
                 |voter| (waits_for_voter && !context.is_silent(voter)) || !context.can_spare(voter);
-            if leaves.is_some_and(stays) || awaits_verification(context, &change) {
+            if leaves.is_some_and(stays) {
                 continue;
             }
             if leaves == Some(own) {

@@ -4,8 +4,9 @@
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
 use super::Replica;
-use crate::context::Verification;
-use crate::members::{Progress, Purpose, TransferProgress, WantedTransfer, successor_timed_out};
+use crate::members::{
+    Progress, Purpose, TransferProgress, VERIFICATION_TICKS, WantedTransfer, successor_timed_out,
+};
 use crate::request::{MemberRequest, Reply, RequestId, Until};
 use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
 
@@ -37,7 +38,6 @@ impl Replica {
     /// back.
     fn step_down(&mut self) {
         self.context.serving = false;
-        self.context.verification = None;
         let changed = self.forget_clients(&self.context.not_leader());
         self.context
             .effects
@@ -67,24 +67,14 @@ impl Replica {
             .step(ringlite_raft::Input::PeerLost { peer });
     }
 
-    pub(super) fn configuration_changed(&mut self) {
-        self.context.verification = None;
-        self.publish_members();
+    /// Whether a membership change waits for [`Input::FilesVerified`](crate::Input::FilesVerified).
+    pub fn wants_verification(&self) -> bool {
+        self.context.now < self.context.verification_wanted_until
     }
 
-    /// While a membership change waits for a scan of all pages: the request, for
-    /// [`Input::FilesVerified`](crate::Input::FilesVerified).
-    pub fn requested_verification(&self) -> Option<u64> {
-        match self.context.verification? {
-            Verification::Requested(at) => Some(at),
-            Verification::Passed(_) => None,
-        }
-    }
-
-    pub(super) fn files_verified(&mut self, request: u64) {
-        if self.requested_verification() == Some(request) {
-            self.context.verification = Some(Verification::Passed(self.context.now));
-        }
+    pub(super) fn files_verified(&mut self) {
+        self.context.verification_wanted_until = 0;
+        self.context.verified_until = self.context.now + VERIFICATION_TICKS;
     }
 
     /// Reports the current members to the runtime, which connects to them.

@@ -200,7 +200,7 @@ impl Replica {
             } => self.digest_computed(database, survey, digest, has_rebuilt_checksums),
             Input::Repaired { database } => self.databases.catalogue.schedule_check(database),
             Input::PinWaits(begins) => self.databases.pin_waits(begins),
-            Input::FilesVerified { request } => self.files_verified(request),
+            Input::FilesVerified => self.files_verified(),
             Input::FileScanned { database } => self.databases.set_scanned(database),
             Input::Applied {
                 database,
@@ -438,7 +438,7 @@ impl Replica {
             }),
             Raft::RoleChanged { role, .. } => self.role_changed(role),
             Raft::SendSnapshot { peer } => self.databases.snapshots.snapshot_wanted(peer),
-            Raft::ConfigurationChanged { .. } => self.configuration_changed(),
+            Raft::ConfigurationChanged { .. } => self.publish_members(),
             Raft::TransferEnded { outcome, .. } => self.transfer_ended(outcome),
         }
     }

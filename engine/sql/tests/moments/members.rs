@@ -336,11 +336,16 @@ fn the_second_to_last_voter_leaves_only_once_the_last_has_verified_its_files() {
     };
     let error = remove(&mut node).unwrap_err();
     assert!(error.to_string().contains("has not verified"), "{error}");
-    let request = node.replica().requested_verification().unwrap();
-    let earlier = request.wrapping_sub(1);
-    node.handle_inputs([Input::FilesVerified { request: earlier }]);
+    assert!(node.replica().wants_verification());
+    // A page may have become corrupt since an earlier verification.
+    node.handle_inputs([Input::FilesVerified]);
+    for _ in 0..200 {
+        node.handle_inputs([Input::Tick]);
+        node.confirm();
+    }
+    assert!(!node.replica().wants_verification());
     remove(&mut node).unwrap_err();
-    node.handle_inputs([Input::FilesVerified { request }]);
+    node.handle_inputs([Input::FilesVerified]);
     assert_eq!(remove(&mut node), Ok(Reply::Done));
 }
 
@@ -350,7 +355,7 @@ fn a_leader_keeps_its_vote_if_the_only_other_voter_does_not_take_over() {
     let mut node = leader_of_two();
     let removed = request_members(&mut node, MemberRequest::Remove { id: NodeId(1) });
     let error = await_reply(&mut node, removed).unwrap_err();
-    assert!(error.to_string().contains("has not verified"), "{error}");
+    assert!(error.to_string().contains("has not taken over"), "{error}");
     assert!(is_asked_to_campaign(&node));
     assert_eq!(node.replica().members().len(), 2);
 }

@@ -1,6 +1,6 @@
 //! Slowly reads all database files, to find corrupt pages before another copy fails too. A file
-//! without a digest is first read once at a higher rate, as are all files before the cluster
-//! shrinks to one voter.
+//! without a digest is first read once at a higher rate. Before the cluster shrinks to one voter,
+//! all files are read at full speed.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -11,17 +11,27 @@ use ringlite_runtime::executor;
 use ringlite_vfs::Database;
 
 use super::Repairs;
+use crate::shard::commands::ShardCommand;
 
 /// A node that has just started has more urgent reads.
 const FIRST_DELAY: Duration = Duration::from_secs(20);
 const BACKGROUND_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Each file has a fixed cost, which would keep a node with thousands of small ones busy.
 const FILE_PAUSE: Duration = Duration::from_secs(1);
-/// How often a verification checks whether a repair has ended.
-const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a verification checks whether a scan or a repair has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long its scan counts. That may outlast its request, which an operator then has to repeat.
+const VERIFIED_TIME: Duration = Duration::from_mins(10);
 /// The pause after a pass is this many times as long as the pass, but at least ten minutes.
 const PASS_PAUSE_FACTOR: u32 = 9;
 const PASS_PAUSE_MIN: Duration = Duration::from_secs(600);
+
+/// A scan of all of a shard's files for a membership change.
+#[derive(Clone, Copy)]
+pub(super) enum Verification {
+    Running,
+    Ended(Instant),
+}
 
 impl Repairs {
     pub(in crate::shard) async fn scan_files(self: Rc<Self>) {
@@ -49,24 +59,48 @@ impl Repairs {
         self.scans_for_digests.set(false);
     }
 
-    /// Scans all files for a membership change. One with a corrupt page is scanned again after its
-    /// repair.
-    pub(super) async fn verify_files(self: Rc<Self>, request: u64) {
-        let is_requested = || {
-            self.replica.with(Replica::requested_verification) == Some(request)
-                && !self.halt.is_raised()
+    /// Reports to the replica if the files of all shards are verified.
+    pub(super) async fn verify_node(self: Rc<Self>) {
+        let verified = self.shards.query(ShardCommand::VerifyFiles).await;
+        if verified.len() == self.peers.place().count as usize && !verified.contains(&false) {
+            self.replica.push(Input::FilesVerified);
+        }
+        executor::sleep(POLL_INTERVAL).await;
+        self.verifies_node.set(false);
+    }
+
+    /// Whether this shard's files were scanned recently, and none awaits a repair now. Starts the
+    /// scan if only that is missing.
+    pub(in crate::shard) fn verify_files(self: &Rc<Self>) -> bool {
+        let databases = self.replica.with(Replica::databases);
+        let ids = Vec::from_iter(databases.into_iter().map(|status| status.id));
+        let is_sound = |id: &DatabaseId| {
+            (self.healthy_database(*id)).is_some_and(|it| !it.has_unverified_pages())
         };
-        let is_wanted = |id| is_requested() && self.replica.with(|it| it.has_database(id));
-        let databases = self.replica.with(Replica::databases).into_iter();
-        for id in Box::<[_]>::from_iter(databases.map(|status| status.id)) {
-            while is_wanted(id) && self.scan_file(id, self.bytes_per_second).await.is_none() {
-                executor::sleep(REPAIR_POLL_INTERVAL).await;
+        // The list lacks the databases whose files are wrong, or need more entries.
+        if ids.len() < self.replica.with(Replica::database_count) || !ids.iter().all(is_sound) {
+            return false;
+        }
+        match self.verification.get() {
+            Some(Verification::Ended(at)) if at.elapsed() < VERIFIED_TIME => return true,
+            Some(Verification::Running) => {}
+            _ => {
+                self.verification.set(Some(Verification::Running));
+                executor::spawn(Rc::clone(self).scan_at_full_speed(ids)).detach();
             }
         }
-        if is_requested() {
-            self.replica.push(Input::FilesVerified { request });
+        false
+    }
+
+    /// A file with a corrupt page is scanned again after its repair.
+    async fn scan_at_full_speed(self: Rc<Self>, ids: Vec<DatabaseId>) {
+        let is_wanted = |id| !self.halt.is_raised() && self.replica.with(|it| it.has_database(id));
+        for id in ids {
+            while is_wanted(id) && self.scan_file(id, u64::MAX).await.is_none() {
+                executor::sleep(POLL_INTERVAL).await;
+            }
         }
-        self.verifies_files.set(false);
+        (self.verification).set(Some(Verification::Ended(Instant::now())));
     }
 
     /// Returns `None` unless all pages were read and are intact, and the file is still the same.

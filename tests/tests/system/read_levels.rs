@@ -1,7 +1,6 @@
 //! Reads at the levels `leader` and `local` over the network, by the client and by the shell.
 
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -82,30 +81,30 @@ fn followers_answer_at_local_and_send_the_rest_to_the_leader() {
 fn a_local_check_finds_no_corruption_while_its_leader_steps_down() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--page-cache", "0"]);
-    let followers = [nodes.join(), nodes.join()];
+    nodes.join();
+    nodes.join();
     nodes.wait_for_roles([3, 0, 0]);
-    let address = &nodes.addresses()[0];
-    let mut client = Client::connect_to(address).unwrap();
+    let mut client = nodes.leader();
     client.open(DATABASE).unwrap();
     let fill = "CREATE TABLE t AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 99999)
                 SELECT randomblob(40) AS a FROM n; CREATE INDEX by_a ON t (a)";
     client.execute(fill, &[]).unwrap();
-    let is_over = AtomicBool::new(false);
-    let check = || {
-        while !is_over.load(Ordering::Relaxed) {
+    let address = &nodes.leader().address().to_owned();
+    let write_alone = || {
+        let mut client = Client::connect_to(address).unwrap();
+        client.open(DATABASE).unwrap();
+        for follower in (0..3).filter(|it| *it != nodes.at(address)) {
+            nodes.signal(follower, Signal::STOP);
+            process::wait_until_it_stands_still(nodes.process_of(follower));
+        }
+        client.execute("INSERT INTO t VALUES (1)", &[]).unwrap_err();
+    };
+    thread::scope(|scope| {
+        let writer = scope.spawn(write_alone);
+        while !writer.is_finished() {
             let path = "/db/query?database=app&level=none";
             let results = crate::http::results(address, path, &json!(["PRAGMA integrity_check"]));
             assert_eq!(results[0]["values"], json!([["ok"]]), "{results}");
         }
-    };
-    thread::scope(|scope| {
-        scope.spawn(check);
-        for follower in followers {
-            nodes.signal(follower, Signal::STOP);
-            process::wait_until_it_stands_still(nodes.process_of(follower));
-        }
-        let written = client.execute("INSERT INTO t VALUES (1)", &[]);
-        is_over.store(true, Ordering::Relaxed);
-        written.unwrap_err();
     });
 }

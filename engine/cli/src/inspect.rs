@@ -83,6 +83,13 @@ fn print_tables(out: &mut impl Write, found: &Inspection) -> io::Result<()> {
             ""
         }
     )?;
+    if let Some(path) = &found.fallback {
+        writeln!(
+            out,
+            "Its last snapshot is not consistent yet. This is the older copy in {path}, which \
+             `ringlite recover` would keep."
+        )?;
+    }
     print_part(out, "identity", &found.identity)?;
     for (name, copy) in ["hard state, copy A", "hard state, copy B"]
         .iter()

@@ -147,14 +147,7 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
     if forced.is_spare() {
         lines.push("LOST: all writes since it became a spare.".to_owned());
     }
-    if let Some(path) = forced.unfinished_snapshot() {
-        lines.push(format!(
-            "LOST: all writes since it fell behind. It has received a snapshot, but not the \
-             entries that make it consistent, so it returns to its older copy. The snapshot's \
-             files are moved to {}. If another member is left, recover that instead.",
-            path.display()
-        ));
-    }
+    lines.extend(forced.unfinished_snapshot().map(explain_rollback));
     if let Some(fault) = forced.fault() {
         lines.push(format!("Its log is corrupt: {fault}."));
     }
@@ -172,6 +165,25 @@ fn explain(forced: &ForcedRecovery) -> Vec<String> {
         lines.push("Its hard state is corrupt or outdated: its vote is unknown.".to_owned());
     }
     lines
+}
+
+fn explain_rollback((path, mut consistent): (PathBuf, Vec<String>)) -> String {
+    // The users cannot be restored.
+    consistent.retain(|name| name != USERS_DATABASE);
+    let (files, path) = (path.join("databases"), path.display());
+    let remedy = match consistent.is_empty() {
+        true => "None of its files is known to be consistent.".to_owned(),
+        false => format!(
+            "Its files of the databases {consistent:?} are consistent, and may be newer: after the \
+             recovery, load them from {} with `ringlite restore --replace`.",
+            files.display()
+        ),
+    };
+    format!(
+        "LOST: all writes since it fell behind. It has received a snapshot, but not the entries \
+         that complete it, so it returns to its older copy. If another member is left, recover \
+         that instead. The snapshot is moved to {path}. {remedy} Afterwards you can delete {path}."
+    )
 }
 
 fn explain_files(forced: &ForcedRecovery) -> Result<Vec<String>, FatalError> {

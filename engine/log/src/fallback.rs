@@ -8,15 +8,15 @@
 //! It is prepared in the staging area before the switch, with a copy of the manifest. The
 //! installation moves the old files into it, and then moves it into the shard. All functions block.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, BufRead as _, BufReader, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::DATABASE_FILE_SUFFIXES;
+use ringlite_replica::DatabaseFile;
+use ringlite_vfs::PageSumsBuilder;
 
 use super::hard_state::{self, HardStateRecord};
 use super::manifest::{self, Manifest};
@@ -27,6 +27,17 @@ const LOG: &str = "log";
 const DATABASES: &str = "databases";
 /// Receives the snapshot's files during a rollback. Creating it commits to the rollback.
 const UNFINISHED: &str = "unfinished-snapshot";
+
+/// The switch to a snapshot that is not usable by itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Switch {
+    /// The last entry that the snapshot needs.
+    pub until: LogIndex,
+    /// Whether it goes on using some of the present files, which a fallback would then lack.
+    pub omits_files: bool,
+    /// The last entry of the present log.
+    pub last: LogIndex,
+}
 
 /// A shard's state from before a snapshot.
 #[derive(Clone, Debug)]
@@ -60,14 +71,33 @@ impl Fallback {
         self.parent.join(format!("{PREFIX}{:016x}", self.until.0))
     }
 
+    /// The directories of its log and its databases.
+    pub fn directories(&self) -> [PathBuf; 2] {
+        [LOG, DATABASES].map(|name| self.path().join(name))
+    }
+
+    /// The one to which a recovery returns a shard with this manifest, whose log ends at `last`.
+    pub(super) fn needed(shard: &Path, manifest: &Manifest, last: LogIndex) -> Option<Self> {
+        let is_unfinished = unfinished_files(manifest, last).next().is_some();
+        Self::find(shard).filter(|it| it.is_whole() && (last < it.until || is_unfinished))
+    }
+
+    /// The snapshot's databases whose files are consistent without its log. This reads them.
+    pub(super) fn consistent_successors(&self) -> Vec<String> {
+        let mut files = newest_manifest(&self.parent).unwrap_or_default().databases;
+        files.retain(|it| is_consistent(&self.parent.join(DATABASES), it).unwrap_or(false));
+        files.into_iter().map(|it| it.name).collect()
+    }
+
     /// False once its removal has begun.
-    pub(super) fn is_whole(&self) -> bool {
+    fn is_whole(&self) -> bool {
         (manifest::paths_in(&self.path()).iter()).any(|path| path.exists())
     }
 
     /// Prepares a fallback in `staging`, and returns whether it has. An existing one is extended
     /// instead, since the shard's present files are not consistent yet.
-    pub(super) fn prepare(shard: &Path, staging: &Path, until: LogIndex) -> io::Result<bool> {
+    pub(super) fn prepare(shard: &Path, staging: &Path, switch: Switch) -> io::Result<bool> {
+        let until = switch.until;
         match Self::find(shard) {
             Some(earlier) if earlier.is_whole() => {
                 let extended = Self::at(shard, until.max(earlier.until));
@@ -76,7 +106,11 @@ impl Fallback {
             Some(rest) => rest.remove_files()?,
             None => {}
         }
-        if names_in(&shard.join(DATABASES))?.is_empty() {
+        let is_finished = |it: Manifest| unfinished_files(&it, switch.last).next().is_none();
+        if switch.omits_files
+            || names_in(&shard.join(DATABASES))?.is_empty()
+            || !newest_manifest(shard).is_some_and(is_finished)
+        {
             return Ok(false);
         }
         let path = Self::at(staging, until).path();
@@ -102,10 +136,6 @@ impl Fallback {
         let first = old.map_or(0, |(_, old)| old.log.segment);
         let mut segments = segment::numbers_in(&shard.join(LOG))?;
         segments.retain(|number| (first..new.log.segment).contains(number));
-        let omitted = new.databases.iter().filter(|it| it.is_incomplete);
-        let omitted: BTreeSet<OsString> = omitted
-            .flat_map(|it| DATABASE_FILE_SUFFIXES.map(|end| format!("{}{end}", it.name).into()))
-            .collect();
         let fill = || {
             for number in segments {
                 let [from, to] = [shard, &path].map(|it| segment::path_in(&it.join(LOG), number));
@@ -113,12 +143,7 @@ impl Fallback {
             }
             for name in names_in(&shard.join(DATABASES))? {
                 let [from, to] = [shard, &path].map(|it| it.join(DATABASES).join(&name));
-                match omitted.contains(&name) {
-                    // Its digest shows whether it has changed by the time of a rollback. Without
-                    // the link, a recovery reports the file as missing.
-                    true => drop(std::fs::hard_link(from, to)),
-                    false => std::fs::rename(from, to)?,
-                }
+                std::fs::rename(from, to)?;
             }
             for name in [LOG, DATABASES] {
                 sync(&path.join(name))?;
@@ -191,6 +216,37 @@ impl Fallback {
         }
         Ok(())
     }
+}
+
+/// The files that are being overwritten, or whose snapshot needs entries after `last`.
+pub(super) fn unfinished_files(
+    manifest: &Manifest,
+    last: LogIndex,
+) -> impl Iterator<Item = &DatabaseFile> {
+    manifest.databases.iter().filter(move |it| {
+        it.is_incomplete || it.target > it.applied.max(last) && it.target <= manifest.owed
+    })
+}
+
+/// The `target` of an idle database advances with the log, so only its digest shows that the file
+/// has not changed since `applied`.
+fn is_consistent(directory: &Path, database: &DatabaseFile) -> io::Result<bool> {
+    let file = File::open(directory.join(&database.name))?;
+    let Some(digest) = database.digest else {
+        return Ok(!database.is_incomplete && database.target <= database.applied);
+    };
+    let mut file = BufReader::with_capacity(1 << 20, file);
+    let mut sums = PageSumsBuilder::new(database.page_size);
+    while let bytes @ 1.. = file.fill_buf()?.len() {
+        sums.update(file.buffer());
+        file.consume(bytes);
+    }
+    Ok(sums.content_digest() == digest)
+}
+
+fn newest_manifest(shard: &Path) -> Option<Manifest> {
+    let copies = manifest::copies(shard).into_iter().flatten();
+    Some(copies.max_by_key(|(stamp, _)| stamp.sequence)?.1)
 }
 
 /// The hard state for a fallback's log, to which the durable mark does not refer.

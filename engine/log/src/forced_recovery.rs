@@ -3,9 +3,10 @@
 //!
 //! The log is truncated after its last readable record. A segment of a new epoch follows, which
 //! invalidates anything after a corrupt record. It begins with a configuration whose only member is
-//! this node. Every file that is changed or invalidated is copied first.
+//! this node. The present files that are changed or invalidated are copied first.
 //!
-//! A shard whose snapshot is not consistent yet first returns to its [`Fallback`].
+//! A shard whose snapshot is not consistent yet then returns to its [`Fallback`], whose manifests
+//! are not copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -170,10 +171,8 @@ impl ForcedRecovery {
     /// Plans with the shard's fallback instead, if its snapshot is not consistent yet. The members
     /// stay those of the newer log.
     fn or_fallback(self) -> Result<Self, StorageError> {
-        let is_needed = |it: &Fallback| {
-            it.is_whole() && (self.last() < it.until() || !self.unfinished_databases().is_empty())
-        };
-        let Some(fallback) = Fallback::find(&self.directory.path()).filter(is_needed) else {
+        let (shard, manifest) = (self.directory.path(), &self.recovered.manifest);
+        let Some(fallback) = Fallback::needed(&shard, manifest, self.last()) else {
             return Ok(self);
         };
         let directory = self.directory.in_fallback(&fallback);
@@ -195,9 +194,10 @@ impl ForcedRecovery {
         })
     }
 
-    /// If the shard returns to its state before a snapshot: where that snapshot's files are moved.
-    pub fn unfinished_snapshot(&self) -> Option<PathBuf> {
-        self.rollback.as_ref().map(Fallback::destination)
+    /// If the shard returns to its state before a snapshot: where that snapshot's files are moved,
+    /// and the databases among them that are consistent.
+    pub fn unfinished_snapshot(&self) -> Option<(PathBuf, Vec<String>)> {
+        (self.rollback.as_ref()).map(|it| (it.destination(), it.consistent_successors()))
     }
 
     /// Returns to the fallback, if that is planned.
@@ -282,12 +282,9 @@ impl ForcedRecovery {
     /// The databases that the node was overwriting, or whose snapshot needs entries that it has not
     /// received.
     fn unfinished_databases(&self) -> BTreeSet<&str> {
-        let manifest = &self.recovered.manifest;
-        let kept = manifest.databases.iter();
-        let kept = kept.filter(|file| self.missing.iter().all(|at| at.id != file.id));
-        let copied = self.torn().filter(|it| it.target <= manifest.owed);
-        let unfinished = kept.filter(|it| it.is_incomplete).chain(copied);
-        unfinished.map(|it| it.name.as_str()).collect()
+        let files = fallback::unfinished_files(&self.recovered.manifest, self.last());
+        let kept = files.filter(|file| self.missing.iter().all(|at| at.id != file.id));
+        kept.map(|it| it.name.as_str()).collect()
     }
 
     /// Checks that the node had finished fetching its databases.
@@ -685,7 +682,7 @@ impl ForcedRecovery {
         keep().map_err(|source| StorageError::io("keep a copy in", &to, source))
     }
 
-    /// Copies every file that the recovery changes or invalidates.
+    /// Copies the files that the recovery changes or invalidates, except a fallback's manifests.
     fn keep_copies(&self, kept: &Path) -> Result<(), StorageError> {
         let root = self.directory.data();
         let present = ShardDirectory::new(root, self.directory.owner());

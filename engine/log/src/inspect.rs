@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use ringlite_raft::{
-    DurableMark, EntryId, RecordHeader, RecordIdentity, RecoveryError, SegmentScan,
+    DurableMark, EntryId, LogIndex, RecordHeader, RecordIdentity, RecoveryError, SegmentScan,
 };
 use serde::Serialize;
 
+use super::fallback::{self, Fallback};
 use super::hard_state::{self, HardStateRecord};
 use super::identity::Identity;
 use super::manifest::{self, Manifest, Stamp};
@@ -24,6 +25,10 @@ pub struct Inspection {
     /// The shard that the following fields describe, if there are several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
+    /// Set while a snapshot is not consistent yet: the directory of the older state, to which a
+    /// recovery returns. The manifest, the log and the databases are then those of that state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<String>,
     /// The two copies of the hard state.
     pub hard_state: [Found<HardState>; 2],
     /// The two copies of the manifest.
@@ -200,24 +205,25 @@ pub struct InspectedDatabase {
 /// The directory does not exist, or contains no node data.
 pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, StorageError> {
     std::fs::read_dir(root).map_err(|source| StorageError::io("read", root, source))?;
+    inspect_state(root, number, records, None)
+}
+
+/// Inspects the given fallback, or else the state that a recovery would keep.
+fn inspect_state(
+    root: &Path,
+    number: u32,
+    records: bool,
+    fallback: Option<Fallback>,
+) -> Result<Inspection, StorageError> {
     let shard = shard_directory::path_in(root, number);
-    let identity = match Identity::load(root) {
-        Ok(Some(identity)) => Found::Good(identity),
-        Ok(None) if !shard.exists() => {
-            return Err(StorageError::Identity {
-                path: root.to_owned(),
-                what: "it contains no node data, or is encrypted and has to be unlocked".to_owned(),
-            });
-        }
-        Ok(None) => Found::Bad("not found".to_owned()),
-        Err(error) => Found::Bad(error.to_string()),
-    };
+    let identity = load_identity(root, &shard)?;
     let hard_states = hard_state::copies(&shard);
+    let newest_state = hard_states.iter().flatten().max_by_key(|it| it.sequence);
+    let (shard, newest_state) = match &fallback {
+        Some(it) => (it.path(), newest_state.copied().map(fallback::without_mark)),
+        None => (shard, newest_state.copied()),
+    };
     let manifests = manifest::copies(&shard);
-    let newest_state = hard_states
-        .iter()
-        .flatten()
-        .max_by_key(|copy| copy.sequence);
     let newest_manifest = manifests
         .iter()
         .flatten()
@@ -242,7 +248,12 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
         }
         None => (Vec::new(), Err("the log's owner is unknown".to_owned())),
     };
-    let recovered = scans.and_then(|scans| recover_log(scans, newest_state, manifest));
+    let recovered = scans.and_then(|scans| recover_log(scans, newest_state.as_ref(), manifest));
+    if let (None, Some(manifest), Ok(log)) = (&fallback, manifest, &recovered)
+        && let Some(needed) = Fallback::needed(&shard, manifest, LogIndex(log.last))
+    {
+        return inspect_state(root, number, records, Some(needed));
+    }
     Ok(Inspection {
         directory: root.display().to_string(),
         in_use: crate::directory_lock::is_in_use(root),
@@ -251,6 +262,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
             _ => Some(number),
         },
         identity,
+        fallback: fallback.map(|it| it.path().display().to_string()),
         hard_state: hard_states.map(|copy| match copy {
             Some(copy) => Found::Good(hard_state_of(&copy)),
             None => Found::Bad("it is corrupt, missing or of another version".to_owned()),
@@ -264,6 +276,18 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
             None => Found::Bad("it is corrupt, missing or of another version".to_owned()),
         }),
     })
+}
+
+fn load_identity(root: &Path, shard: &Path) -> Result<Found<Identity>, StorageError> {
+    match Identity::load(root) {
+        Ok(Some(identity)) => Ok(Found::Good(identity)),
+        Ok(None) if !shard.exists() => Err(StorageError::Identity {
+            path: root.to_owned(),
+            what: "it contains no node data, or is encrypted and has to be unlocked".to_owned(),
+        }),
+        Ok(None) => Ok(Found::Bad("not found".to_owned())),
+        Err(error) => Ok(Found::Bad(error.to_string())),
+    }
 }
 
 fn hard_state_of(record: &HardStateRecord) -> HardState {

@@ -73,7 +73,7 @@ use std::path::{Path, PathBuf};
 pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::{DataDirectory, DiskUse, Owner, disk_use, init};
 pub use directory_lock::{DirectoryLock, stays_in_use};
-pub use fallback::Fallback;
+pub use fallback::{Fallback, Switch};
 pub use hints::Hint;
 pub use identity::{Claim, ClaimReason, Identity, KnownMember, StoredPledge};
 pub use log::Log;

@@ -23,10 +23,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use ringlite_raft::LogIndex;
 use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
-use super::fallback::Fallback;
+use super::fallback::{Fallback, Switch};
 use super::manifest::{self, Manifest, Stamp};
 use super::{StorageError, segment};
 use ringlite_runtime::whole_file::WholeFile;
@@ -201,17 +200,17 @@ impl StagingArea {
         Fallback::find(&self.shard)
     }
 
-    /// Precedes the switch. With `until`, the shard's present state becomes a [`Fallback`], unless
-    /// it has one already, has no databases, or lacks the space. Returns whether it does. Its log
-    /// and its databases must then be left to [`StagingArea::install`].
+    /// Precedes a switch. With `switch`, the shard's present state becomes a [`Fallback`], unless
+    /// it has one already, could not be recovered from that state, or lacks the space. Returns
+    /// whether it does. Its log and its databases must then be left to [`StagingArea::install`].
     ///
     /// # Errors
     /// A file system error.
-    pub fn prepare_fallback(&self, until: Option<LogIndex>) -> Result<bool, StorageError> {
+    pub fn prepare_fallback(&self, switch: Option<Switch>) -> Result<bool, StorageError> {
         let directory = self.directory();
         let discard = || Fallback::find(&directory).map_or(Ok(()), |it| it.remove());
         discard()?;
-        match until.map_or(Ok(false), |it| {
+        match switch.map_or(Ok(false), |it| {
             Fallback::prepare(&self.shard, &directory, it)
         }) {
             Err(error) if ringlite_vfs::is_disk_full(&error) => discard().map(|()| false),

@@ -9,10 +9,13 @@ use std::thread;
 use std::time::Duration;
 
 use ringlite::{Client, Value};
+use ringlite_log::{StagingArea, Switch};
+use ringlite_raft::LogIndex;
 use ringlite_tests::disk::Disk;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
 use ringlite_tests::scene;
+use ringlite_tests::small_disk::SmallDisk;
 use tempfile::TempDir;
 
 use crate::power_loss::filed;
@@ -204,6 +207,15 @@ impl Pair {
         });
     }
 
+    /// Makes the standby, which has installed a snapshot, need another one.
+    fn fall_behind_again(&mut self) {
+        self.nodes.kill(MEMBER);
+        // A new term releases the log that the leader holds for the member.
+        self.nodes.stop(LEADER);
+        self.nodes.restart(LEADER);
+        self.compact();
+    }
+
     fn kill_both(&mut self) {
         self.nodes.kill(MEMBER);
         self.nodes.kill(LEADER);
@@ -263,11 +275,7 @@ fn a_member_returns_to_its_older_copy_until_a_snapshot_is_consistent() {
 #[test]
 fn the_older_copy_outlasts_a_restart_and_a_second_snapshot() {
     let mut pair = unfinished(|_| ());
-    pair.nodes.kill(MEMBER);
-    // A new term releases the log that the leader holds for the member.
-    pair.nodes.stop(LEADER);
-    pair.nodes.restart(LEADER);
-    pair.compact();
+    pair.fall_behind_again();
     pair.install(|_| ());
     pair.kill_both();
     assert_eq!(pair.recover(), 1);
@@ -303,6 +311,94 @@ fn a_member_without_an_older_copy_is_not_recovered_from_an_inconsistent_snapshot
     pair.kill_both();
     let refused = ringlite(&["recover", "--yes"], &pair.nodes.nodes[MEMBER].data);
     assert!(refused.refusal().contains("had not finished fetching"));
+}
+
+#[test]
+fn an_inconsistent_snapshot_is_not_kept_as_the_older_copy() {
+    let mut pair = Pair::start(None);
+    pair.compact();
+    pair.install(|_| ());
+    pair.fall_behind_again();
+    pair.install(|_| ());
+    assert_eq!(pair.fallback(), None);
+}
+
+/// The member goes on changing such a file.
+#[test]
+fn no_older_copy_is_kept_for_a_snapshot_that_omits_a_file() {
+    let mut pair = Pair::start(None);
+    pair.join_and_leave();
+    let area = StagingArea::in_shard(&pair.nodes.nodes[MEMBER].data.join("shard-0"));
+    for omits_files in [true, false] {
+        let (until, last) = (LogIndex(2000), LogIndex(1000));
+        let switch = Switch {
+            until,
+            omits_files,
+            last,
+        };
+        assert_eq!(area.prepare_fallback(Some(switch)).unwrap(), !omits_files);
+    }
+}
+
+#[test]
+fn the_older_copy_is_not_given_up_for_a_snapshot_that_still_would_not_fit() {
+    const DISK_MEGABYTES: usize = 64;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let disk = SmallDisk::mount(directory.path().to_owned(), DISK_MEGABYTES << 20);
+    let mut pair = Pair::start(Some(disk.path().join("data")));
+    pair.join_and_leave();
+    pair.compact();
+    pair.install(|_| ());
+    pair.fall_behind_again();
+    pair.execute("CREATE TABLE large (a)");
+    for _ in 0..DISK_MEGABYTES {
+        pair.execute("INSERT INTO large VALUES (zeroblob(1 << 20))");
+    }
+    pair.compact();
+    pair.nodes.restart(MEMBER);
+    wait_until("a lack of space", || {
+        let words = pair.nodes.words(MEMBER);
+        words.contains("cannot catch up").then_some(()).ok_or(words)
+    });
+    pair.kill_both();
+    assert_eq!(pair.recover(), 1);
+}
+
+#[test]
+fn inspect_shows_the_log_that_a_recovery_keeps() {
+    let mut pair = unfinished(|_| ());
+    pair.kill_both();
+    let shown = ringlite(&["inspect"], &pair.nodes.nodes[MEMBER].data).succeeded();
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    let (log, fallback) = (&shown["log"]["good"], pair.fallback().unwrap());
+    let report = pair.nodes.recover(MEMBER).stderr;
+    let kept = format!("is kept up to i{}.", log["last"]);
+    assert!(report.contains(&kept), "{log}: {report}");
+    assert!(log["fault"].is_null(), "{log}");
+    assert_eq!(shown["fallback"].as_str(), fallback.to_str());
+}
+
+#[test]
+fn a_recovery_names_the_consistent_files_of_the_snapshot() {
+    let mut pair = Pair::start(None);
+    pair.join_and_leave();
+    let idle = |nodes: &Nodes| {
+        let mut client = nodes.leader();
+        client.open("idle").unwrap();
+        client
+    };
+    (idle(&pair.nodes).execute("CREATE TABLE t AS SELECT 7 AS a", &[])).unwrap();
+    pair.compact();
+    pair.install(|_| ());
+    pair.kill_both();
+    let report = pair.nodes.recover(MEMBER).stderr;
+    assert!(report.contains("[\"idle\"] are consistent"), "{report}");
+    pair.valve.pass(Passes::Everything);
+    pair.nodes.restart(MEMBER);
+    let (data, address) = (&pair.nodes.nodes[MEMBER].data, &pair.nodes.addresses()[0]);
+    let file = data.join("shard-0/unfinished-snapshot-1/databases/idle");
+    ringlite(&["restore", "--replace", address, "idle"], &file).succeeded();
+    assert_eq!(scene::integer(&mut idle(&pair.nodes), "SELECT a FROM t"), 7);
 }
 
 /// The power fails anywhere in the installation, or in the recovery that follows it.

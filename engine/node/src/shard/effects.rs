@@ -180,7 +180,7 @@ impl Shard {
         }
         let shard = Rc::clone(self);
         executor::spawn(async move {
-            let keeps_files = match shard.snapshot_receiver.begin_install().await {
+            let keeps_files = match shard.snapshot_receiver.begin_install(&head).await {
                 Ok(keeps_files) => keeps_files,
                 Err(error) => return shard.halt(format!("cannot install a snapshot: {error}")),
             };

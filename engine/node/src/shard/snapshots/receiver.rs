@@ -137,10 +137,13 @@ impl SnapshotReceiver {
 
     /// Precedes the installation of the snapshot that has arrived. Returns whether the present
     /// files are kept as a fallback.
-    pub(in crate::shard) async fn begin_install(&self) -> std::result::Result<bool, StorageError> {
-        self.retention
-            .begin_install(self.fallback_until.get())
-            .await
+    pub(in crate::shard) async fn begin_install(
+        &self,
+        head: &SnapshotHead,
+    ) -> std::result::Result<bool, StorageError> {
+        let omits_files = head.databases.iter().any(|file| file.is_incomplete);
+        let until = self.fallback_until.get();
+        self.retention.begin_install(until, omits_files).await
     }
 
     pub(in crate::shard) fn end_install(&self) {
@@ -197,7 +200,16 @@ impl SnapshotReceiver {
             false if can_overwrite() => Frame::NoSpace,
             _ => refused("the member's disk has no space for a snapshot"),
         };
-        if self.retention.give_up().await {
+        let area = self.area().clone();
+        let fallback_bytes = executor::unblock(move || {
+            let directories = area.fallback().into_iter().flat_map(|it| it.directories());
+            directories.map(|it| bytes_in(&it)).sum::<u64>()
+        });
+        let fallback_bytes = fallback_bytes.await;
+        // The fallback is the only consistent copy, so it goes only if its space is enough.
+        let is_enough = !head.overwrites && fits(staged_bytes + fallback_bytes)
+            || !fits(own_bytes) && fits(own_bytes + fallback_bytes);
+        if is_enough && self.retention.give_up().await {
             return Ok(Some(refused("the member is freeing space for a snapshot")));
         }
         self.note_lack_of_space(head.base.index);
@@ -366,7 +378,7 @@ async fn receive_offered(
     }
     let head = arrived?;
     let until = arrival.arrival.as_ref().and_then(Arrival::consistent_from);
-    (receiver.fallback_until).set(until.filter(|_| !head.overwrites));
+    receiver.fallback_until.set(until);
     match receiver.install(head).await {
         SnapshotOutcome::Installed => Ok(()),
         SnapshotOutcome::NotNeeded => clear(area).await,

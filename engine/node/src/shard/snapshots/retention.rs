@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_log::{StagingArea, StorageError};
+use ringlite_log::{StagingArea, StorageError, Switch};
 use ringlite_raft::LogIndex;
 use ringlite_replica::Replica;
 use ringlite_runtime::executor;
@@ -82,13 +82,20 @@ impl Retention {
     pub(in crate::shard) async fn begin_install(
         &self,
         until: Option<LogIndex>,
+        omits_files: bool,
     ) -> Result<bool, StorageError> {
         self.lock().await;
         if self.is_obsolete() {
             self.remove().await;
         }
+        let last = self.replica.with(Replica::consensus).last;
+        let switch = until.map(|until| Switch {
+            until,
+            omits_files,
+            last,
+        });
         let area = self.area.clone();
-        executor::unblock_write(move || area.prepare_fallback(until)).await
+        executor::unblock_write(move || area.prepare_fallback(switch)).await
     }
 
     pub(in crate::shard) fn end_install(&self) {

@@ -304,18 +304,18 @@ fn keys_hold_throughout_an_upgrade_from_the_last_release() {
         }
     };
     nodes.set_program(PROGRAM);
-    for number in 0..3 {
+    for (number, address) in addresses.iter().enumerate() {
         add_a_key_and_repeat_all();
         nodes.stop(number);
         nodes.restart(number);
         wait_until("a start", || {
-            let status = Client::connect_to(&addresses[number]).and_then(|mut it| it.status());
+            let status = Client::connect_to(address).and_then(|mut it| it.status());
             status.map_err(|error| error.to_string())
         });
         add_a_key_and_repeat_all();
         wait_until("an upgraded leader", || {
-            let transfer = nodes.cluster(&["transfer", &addresses[number]]);
-            (nodes.leader().address() == addresses[number])
+            let transfer = nodes.cluster(&["transfer", address]);
+            (nodes.leader().address() == address)
                 .then_some(())
                 .ok_or(transfer.stderr)
         });

@@ -176,18 +176,25 @@ fn a_lone_statement_whose_reply_is_lost_creates_its_state_again() {
 
 #[test]
 fn a_call_does_not_run_again_behind_one_that_may_have_created_state() {
-    for first in [CREATE, &format!("{CREATE}; INSERT INTO log VALUES (1)")] {
-        let mut client = Client::plain();
-        let mut calls = [first, "DELETE FROM t"].map(|sql| client.start(sql).0);
-        calls.iter_mut().for_each(|call| client.lose_link(call));
-        let [first, second] = &mut calls;
-        if let Action::Send(dispatch) = client.next(first) {
-            client.machine.sent(first, dispatch.to);
-        }
-        let dispatch = client.send(second);
-        let tag = format!("{:?}", second.tag(&dispatch, None));
-        assert!(tag.contains("ResumeOnly"), "{tag}");
+    let mut client = Client::plain();
+    let mut calls = [CREATE, "DELETE FROM t"].map(|sql| client.start(sql).0);
+    calls.iter_mut().for_each(|call| client.lose_link(call));
+    let [first, second] = &mut calls;
+    if let Action::Send(dispatch) = client.next(first) {
+        client.machine.sent(first, dispatch.to);
     }
+    assert!(!client.may_run(second));
+}
+
+#[test]
+fn a_call_does_not_run_behind_a_script_that_may_have_created_state() {
+    let mut client = Client::plain();
+    let (mut script, _) = client.start(&format!("{CREATE}; INSERT INTO log VALUES (1)"));
+    let mut second = client.issue("DELETE FROM t");
+    client.lose_link(&mut script);
+    assert!(client.waits(&mut second));
+    client.machine.abandon(&mut script);
+    client.result(&mut second).unwrap_err();
 }
 
 #[test]

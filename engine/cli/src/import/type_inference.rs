@@ -119,6 +119,8 @@ struct Numbers {
     version_like: Count,
     /// Whether a cell has one digit after its point, so that the others are not padded.
     has_short_fraction: bool,
+    /// Whether a cell ends with `.10`, the version that follows those.
+    has_minor_ten: bool,
     has_other_than_versions: bool,
 }
 
@@ -148,6 +150,7 @@ impl Numbers {
         self.has_other_than_serials |= !SERIALS.contains(&real(number));
         let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|at| at.is_ascii_digit());
         let (major, minor) = cell.split_once('.').unwrap_or((cell, ""));
+        self.has_minor_ten |= minor == "10";
         match minor.as_bytes() {
             _ if !is_digits(major) || !minor.bytes().all(|at| at.is_ascii_digit()) => {
                 self.has_other_than_versions = true;
@@ -563,7 +566,9 @@ impl<'a> Survey<'a> {
             && self.is_new
             && mark == Mark::Point
             && (self.is_named_as_version
-                || numbers.has_short_fraction && !numbers.has_other_than_versions)
+                || numbers.has_short_fraction
+                    && numbers.has_minor_ten
+                    && !numbers.has_other_than_versions)
         {
             let what = format!("may be a version\n  {as_number} drops its last zero");
             return Err(self.doubt(cell, &what));

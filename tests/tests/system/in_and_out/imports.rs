@@ -205,7 +205,13 @@ fn a_version_does_not_lose_its_last_zero() {
         ));
         assert_eq!(found.succeeded(), format!("{cells}\n"));
     }
-    for cells in ["1.10\n2.25", "1.5\n2.0", "-1.5\n1.10", "1.5\n0.050"] {
+    for cells in [
+        "12.50\n12.5",
+        "1.10\n2.25",
+        "1.5\n2.0",
+        "-1.5\n1.10",
+        "1.5\n0.050",
+    ] {
         desk.write("p.csv", format!("price\n{cells}\n"));
         let found = desk.run(
             "$R import $A p.csv prices >&2

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{
-    Error,
+    Error, ErrorKind,
     request::{
         Batch, BatchStatement, BatchUse, Executed, Nanoseconds, Outcome, StatementResult, Work,
     },
@@ -207,8 +207,9 @@ impl SqlSession {
     }
 
     /// Ends a batch whose current statement was stopped. An operator's cancellation becomes that
-    /// statement's result, so that the client learns which others have committed. `commits` is the
-    /// connection's number of commits before that statement.
+    /// statement's result, so that the client learns which others have committed. So does the
+    /// timeout of a batch with a key, which would otherwise recur in each repetition. `commits` is
+    /// the connection's number of commits before that statement.
     fn stop_batch(
         &mut self,
         batch: &mut Batch,
@@ -220,7 +221,11 @@ impl SqlSession {
         // An interrupt can hide the result of a statement that has committed.
         let has_committed = commits != self.connection.watch().commit_count();
         let stays_open = batch.keeps_transaction && self.in_transaction();
-        if !error.is_cancellation() || has_committed || stays_open {
+        let is_result = error.is_cancellation()
+            || error.kind() == ErrorKind::StatementTimeout
+                && self.recording.key().is_some()
+                && self.recording.has_committed(&self.connection);
+        if !is_result || has_committed || stays_open {
             return Err(error.into());
         }
         self.abort()?;

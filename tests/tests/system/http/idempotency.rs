@@ -177,13 +177,15 @@ fn a_timeout_never_denies_an_earlier_commit() {
             json!([first, SLOW]).to_string(),
             "/db/request?db_timeout=1s",
         );
-        for _ in 0..2 {
-            let stopped = send(&address, path, "a", &body).to_string();
-            assert!(stopped.contains("outcome is unknown"), "{first}: {stopped}");
-        }
+        let stopped = send(&address, path, "a", &body);
+        let errors = [0, 1].map(|at| {
+            stopped[at]["error"]
+                .as_str()
+                .map(|it| it.contains("stopped"))
+        });
+        assert_eq!(errors, [None, Some(true)], "{first}: {stopped}");
         run("INSERT INTO go VALUES (1)");
-        let completed = send(&address, "/db/request", "a", &body);
-        assert_eq!(completed[1]["values"], json!([[1]]), "{completed}");
+        assert_eq!(send(&address, "/db/request", "a", &body), stopped);
         run("DELETE FROM go");
     }
     assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[1]]));

@@ -263,7 +263,9 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         ClientError::NotRestorable { reason, .. }
             if reason.contains("SQLite") && reason.contains("header") =>
         {
-            rejected(reason + "; if it is a SQL dump, save it as UTF-8")
+            rejected(
+                reason + "; unpack it if it is compressed, or save it as UTF-8 if it is a SQL dump",
+            )
         }
         // The user does not know the temporary copy.
         ClientError::NotRestorable { reason, .. } => rejected(reason),

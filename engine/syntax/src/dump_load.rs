@@ -85,9 +85,12 @@ impl VirtualTable {
 /// What to append to the error of a script's statement. Python's dumps have their tables in the
 /// order of their names, and assume that foreign keys are off.
 pub fn foreign_key_advice(message: &str) -> &'static str {
-    match message.starts_with("no such table: main.") {
-        true => "; if a foreign key refers to it, start the script with PRAGMA foreign_keys=OFF",
-        false => "",
+    if message.starts_with("no such table: main.") {
+        "; if a foreign key refers to it, start the script with PRAGMA foreign_keys=OFF"
+    } else if message.starts_with("foreign key mismatch") {
+        "; create the parent's unique index first, or start the script with PRAGMA foreign_keys=OFF"
+    } else {
+        ""
     }
 }
 

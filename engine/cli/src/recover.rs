@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use ringlite_log::forced_recovery::ForcedRecovery;
 use ringlite_log::predecessors;
+use ringlite_replica::ShardPlace;
 use ringlite_users::USERS_DATABASE;
 
 use super::{FatalError, tell};
@@ -39,12 +40,13 @@ pub(crate) struct RecoverArgs {
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
     (forced.iter()).try_for_each(ForcedRecovery::require_complete_files)?;
-    if forced.iter().all(ForcedRecovery::has_no_data) {
-        // It would start an empty cluster.
+    if let Some(empty) = forced.iter().find(|shard| shard.has_no_data()) {
+        // It would start without that shard's databases, which may include the users.
         return Err(format!(
-            "{} has no data, because its node is a spare or has only just joined: recover another \
-             member, or start a new cluster from a backup",
-            args.directory.display()
+            "{} has no data{}, because its node is a spare or has only just joined: recover \
+             another member, or start a new cluster from a backup",
+            args.directory.display(),
+            of_shard(empty.place())
         )
         .into());
     }
@@ -71,10 +73,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
              files are in {}",
             done.node.0,
-            match place.count {
-                1 => String::new(),
-                _ => format!(" of {place}"),
-            },
+            of_shard(place),
             done.last,
             done.kept.display()
         ));
@@ -92,6 +91,14 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
         args.directory.display(),
     ));
     Ok(())
+}
+
+/// Names a shard, if there are several.
+fn of_shard(place: ShardPlace) -> String {
+    if place.count == 1 {
+        return String::new();
+    }
+    format!(" of {place}")
 }
 
 fn report_losses(forced: &[ForcedRecovery]) -> Result<(), FatalError> {

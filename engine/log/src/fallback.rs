@@ -82,11 +82,9 @@ impl Fallback {
         Self::find(shard).filter(|it| it.is_whole() && (last < it.until || is_unfinished))
     }
 
-    /// The snapshot's databases whose files are consistent without its log. This reads them.
+    /// The snapshot's databases whose files are consistent without its log.
     pub(super) fn consistent_successors(&self) -> Vec<String> {
-        let mut files = newest_manifest(&self.parent).unwrap_or_default().databases;
-        files.retain(|it| is_consistent(&self.parent.join(DATABASES), it).unwrap_or(false));
-        files.into_iter().map(|it| it.name).collect()
+        consistent_files(&self.parent)
     }
 
     /// False once its removal has begun.
@@ -226,6 +224,13 @@ pub(super) fn unfinished_files(
     manifest.databases.iter().filter(move |it| {
         it.is_incomplete || it.target > it.applied.max(last) && it.target <= manifest.owed
     })
+}
+
+/// A shard's databases whose files are consistent without its log. This reads them.
+pub(super) fn consistent_files(shard: &Path) -> Vec<String> {
+    let mut files = newest_manifest(shard).unwrap_or_default().databases;
+    files.retain(|it| is_consistent(&shard.join(DATABASES), it).unwrap_or(false));
+    files.into_iter().map(|it| it.name).collect()
 }
 
 /// The `target` of an idle database advances with the log, so only its digest shows that the file

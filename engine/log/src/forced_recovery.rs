@@ -296,10 +296,13 @@ impl ForcedRecovery {
         if names.is_empty() {
             return Ok(());
         }
+        let mut usable = fallback::consistent_files(&self.directory.path());
+        usable.retain(|name| names.contains(&name.as_str()));
         let what = format!(
-            "this node had not finished fetching the databases {names:?} from the other members, \
-             so their files are unusable: recover another member. If there is none, move these \
-             files out of {}, recover again, and restore the databases from a backup",
+            "this node had not finished fetching the databases {names:?} from the other members: \
+             recover another member. If there is none, move these files out of {}, recover again, \
+             and restore the databases from a backup, or from the consistent files among these: \
+             {usable:?}",
             self.directory.databases().display()
         );
         Err(impossible(self.directory.data(), what))

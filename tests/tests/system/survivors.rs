@@ -107,8 +107,12 @@ struct Pair {
 impl Pair {
     /// The standby has not joined yet. Its data goes to `data`, if that is given.
     fn start(data: Option<PathBuf>) -> Self {
+        Self::start_with(data, "--shards=1")
+    }
+
+    fn start_with(data: Option<PathBuf>, shards: &str) -> Self {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let arguments = ["--wal-size=1MiB", "--log-window=1MiB"];
+        let arguments = ["--wal-size=1MiB", "--log-window=1MiB", shards];
         let mut nodes = Nodes::start(PROGRAM, directory.path(), &arguments);
         let valve = Arc::new(Valve::default());
         nodes.add(|address| valve.before(address));
@@ -306,11 +310,36 @@ fn the_older_copy_is_removed_once_the_member_has_caught_up() {
 #[test]
 fn a_member_without_an_older_copy_is_not_recovered_from_an_inconsistent_snapshot() {
     let mut pair = Pair::start(None);
+    pair.nodes.leader().open("idle").unwrap();
     pair.compact();
     pair.install(|_| ());
     pair.kill_both();
-    let refused = ringlite(&["recover", "--yes"], &pair.nodes.nodes[MEMBER].data);
-    assert!(refused.refusal().contains("had not finished fetching"));
+    let recovery = ringlite(&["recover", "--yes"], &pair.nodes.nodes[MEMBER].data);
+    let refused = recovery.refusal();
+    assert!(refused.contains("had not finished fetching"), "{refused}");
+    let (unfinished, usable) = refused.split_once("among these").unwrap();
+    assert_eq!(usable.contains("idle"), unfinished.contains("idle"));
+    assert!(!usable.contains(DATABASE), "{refused}");
+}
+
+#[test]
+fn a_member_that_has_received_only_some_shards_is_not_recovered() {
+    // The database is in the first of three shards.
+    let mut pair = Pair::start_with(None, "--shards=3");
+    pair.compact();
+    pair.valve.pass(Passes::Nothing);
+    pair.nodes.join_as(MEMBER);
+    let data = pair.nodes.nodes[MEMBER].data.clone();
+    wait_until("the log of another shard", || {
+        let words = pair.nodes.words(MEMBER);
+        let has_log = words.contains("shard 1 of 3: the format level");
+        has_log.then_some(()).ok_or(words)
+    });
+    pair.nodes.kill(LEADER);
+    pair.nodes.stop(MEMBER);
+    let recovery = ringlite(&["recover", "--yes"], &data);
+    let refused = recovery.refusal();
+    assert!(refused.contains("has no data of shard 0"), "{refused}");
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_key_outlasts_many_later_ones_and_a_restart() {
     let (_directory, mut nodes, address) = one_node();
     results(&address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
     let first = send(&address, "/db/execute", "a", INSERT);
-    let large = r#"["UPDATE t SET a = a RETURNING zeroblob(4000)"]"#;
+    let large = r#"["UPDATE t SET a = a + 1 RETURNING zeroblob(4000)"]"#;
     for key in 0..400 {
         send(&address, "/db/execute", &key.to_string(), large);
     }
@@ -326,7 +326,7 @@ fn keys_hold_throughout_an_upgrade_from_the_last_release() {
         let level = nodes.leader().status().unwrap()["format_level"].clone();
         (level != 10).then_some(()).ok_or(String::new())
     });
-    let large = r#"["UPDATE t SET a = a WHERE rowid = 1 RETURNING zeroblob(4000)"]"#;
+    let large = r#"["UPDATE t SET a = a + 1 WHERE rowid = 1 RETURNING zeroblob(4000)"]"#;
     for key in 0..400 {
         send(&addresses[0], "/db/execute", &key.to_string(), large);
     }

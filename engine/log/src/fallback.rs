@@ -28,12 +28,12 @@ const DATABASES: &str = "databases";
 /// Receives the snapshot's files during a rollback. Creating it commits to the rollback.
 const UNFINISHED: &str = "unfinished-snapshot";
 
-/// The switch to a snapshot that is not usable by itself.
+/// The switch to a snapshot that is not consistent yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Switch {
     /// The last entry that the snapshot needs.
     pub until: LogIndex,
-    /// Whether it goes on using some of the present files, which a fallback would then lack.
+    /// Whether it continues to use some of the present files, which a fallback would then lack.
     pub omits_files: bool,
     /// The last entry of the present log.
     pub last: LogIndex,

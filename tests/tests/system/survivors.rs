@@ -352,7 +352,7 @@ fn an_inconsistent_snapshot_is_not_kept_as_the_older_copy() {
     assert_eq!(pair.fallback(), None);
 }
 
-/// The member goes on changing such a file.
+/// The member continues to change such a file.
 #[test]
 fn no_older_copy_is_kept_for_a_snapshot_that_omits_a_file() {
     let mut pair = Pair::start(None);

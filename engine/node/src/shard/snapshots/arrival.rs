@@ -131,7 +131,7 @@ impl Arrival {
         self.staging.save().map_err(Error::other)
     }
 
-    /// For a complete snapshot that is not usable by itself: the last entry that it needs.
+    /// For a complete snapshot that is not consistent yet: the last entry that it needs.
     pub fn consistent_from(&self) -> Option<LogIndex> {
         self.consistent_from
     }

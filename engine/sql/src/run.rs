@@ -174,7 +174,7 @@ impl Paused {
 
     /// Makes the run stop at its next check.
     pub fn stop(&self, reason: StopReason) {
-        self.stopper.watch.stop(reason);
+        self.stopper.stop_paused(reason);
     }
 }
 

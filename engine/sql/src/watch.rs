@@ -316,11 +316,18 @@ impl Watch {
         }
     }
 
-    /// Lets a run that may have been stopped, or used up its time, store that outcome.
-    pub(super) fn resume_after_stop(&self) {
-        self.ends_at.store(NEVER, Ordering::Relaxed);
-        self.restart_timeout();
-        self.stop.store(0, Ordering::Relaxed);
+    /// Runs `store`, which stores the outcome of a run that may have been stopped, or have used up
+    /// its time. Only the end of its session and a new timeout can stop that.
+    pub(super) fn despite_stops<T>(&self, store: impl FnOnce() -> T) -> T {
+        if let caller @ Caller::Waiting = &mut *self.caller() {
+            *caller = Caller::AwaitingStoredOutcome;
+            self.ends_at.store(NEVER, Ordering::Relaxed);
+            self.restart_timeout();
+            self.stop.store(0, Ordering::Relaxed);
+        }
+        let stored = store();
+        self.set_returning(false);
+        stored
     }
 
     /// Sets the pauser of the run's coroutine, or null.
@@ -572,9 +579,24 @@ pub(super) struct Stopper {
 }
 
 impl Stopper {
+    /// Stops the run, unless it already has its outcome.
+    pub(super) fn stop(&self, reason: StopReason) {
+        let caller = self.watch.caller();
+        if *caller != Caller::AwaitingStoredOutcome {
+            self.stop_now(reason);
+        }
+    }
+
+    /// The same for a paused run, whose connection needs no interrupt.
+    pub(super) fn stop_paused(&self, reason: StopReason) {
+        if *self.watch.caller() != Caller::AwaitingStoredOutcome {
+            self.watch.stop(reason);
+        }
+    }
+
     /// Also interrupts the connection, because SQLite checks its own flag more often than the
     /// watch.
-    pub(super) fn stop(&self, reason: StopReason) {
+    fn stop_now(&self, reason: StopReason) {
         self.watch.stop(reason);
         self.interrupt.interrupt();
     }
@@ -596,8 +618,8 @@ impl Stopper {
     /// resetting the statement between two batches keeps its changes.
     pub(super) fn interrupt_for_client(&self) {
         let caller = self.watch.caller();
-        if *caller != Caller::ReadingWrittenRows {
-            self.stop(StopReason::Interrupted);
+        if matches!(*caller, Caller::Waiting | Caller::Gone) {
+            self.stop_now(StopReason::Interrupted);
         }
     }
 }

@@ -4,6 +4,8 @@
 //! An autocommit write runs in an implicit transaction, whose commit is postponed until its result
 //! is stored. `VACUUM` and PRAGMAs cannot, so only the next commit covers them.
 
+use std::sync::Arc;
+
 use ringlite_replica::Error;
 use ringlite_replica::request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, Work};
 use ringlite_replica::writes::StoredKey;
@@ -177,10 +179,14 @@ impl SqlSession {
         key: &StoredKey,
         answers: &[(StatementResult, Nanoseconds)],
     ) -> Result<(), Error> {
-        self.connection.watch().resume_after_stop();
+        let response = self.recording.response(answers.iter().map(|it| &it.0));
+        let watch = Arc::clone(self.connection.watch());
+        watch.despite_stops(|| self.commit_if_new(key, response))
+    }
+
+    fn commit_if_new(&mut self, key: &StoredKey, response: Vec<u8>) -> Result<(), Error> {
         self.abort()?;
         self.was_outside = true;
-        let response = self.recording.response(answers.iter().map(|it| &it.0));
         if self.keys.find(&self.connection, key)?.as_ref() == Some(&response) {
             return Ok(());
         }

@@ -17,7 +17,8 @@ pub(super) fn stop_after(
         Started::Ran(ran) => return (ran, false),
     };
     for pause in 0.. {
-        if pause == pauses {
+        // The replica repeats a cancellation until the run has ended.
+        if pause >= pauses {
             paused.stop(reason);
         }
         match paused.resume(Duration::ZERO) {

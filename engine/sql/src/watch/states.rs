@@ -32,6 +32,8 @@ pub(super) enum Caller {
     Waiting,
     /// It reads the rows of a statement that has finished writing, and cannot interrupt that.
     ReadingWrittenRows,
+    /// The run has its outcome, and stores it for an idempotency key.
+    AwaitingStoredOutcome,
     /// The shard has closed the session for good, so no verdict on a large commit will arrive.
     Gone,
 }

@@ -17,7 +17,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, StatusCode, Version};
+use hyper::{Method, Request, StatusCode, Version};
 use ringlite_replica::Error;
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{self, Charge, Exhausted};
@@ -25,6 +25,7 @@ use ringlite_sql::memory::{self, Charge, Exhausted};
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;
 use super::placement::{self, Arrival, Client, Executor, MovedConnection};
+use super::queries::IDEMPOTENCY_KEY;
 use super::relay::Forwardable;
 use super::request_body::{RequestBody, UNCOPIED_BYTES_MAX};
 use super::requests::error_response;
@@ -196,7 +197,13 @@ impl Connection<'_> {
                 }
                 buffers => buffers,
             };
+            // Its client will repeat it, and not every request can continue after a cancellation.
+            let outlasts_client = request.parts.method == Method::POST
+                && request.parts.headers.contains_key(IDEMPOTENCY_KEY);
             let responded = pin!(self.respond(&mut request, &mut incoming, password));
+            if outlasts_client {
+                return Ok(responded.await);
+            }
             async { Ok(responded.await) }.or(self.client_gone()).await
         }
     }

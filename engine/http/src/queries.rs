@@ -301,7 +301,7 @@ fn describe_error(response: &mut Response, (code, kind): (i32, ErrorKind)) {
 
 /// Starts the error of an expired `db_timeout` with the words that rqlite's clients look for.
 fn name_timeout(batch: &Batch, results: &mut BatchResults) {
-    if let [(StatementResult::Failed(error), _)] = &mut results[..]
+    if let [.., (StatementResult::Failed(error), _)] = &mut results[..]
         && error.kind() == ErrorKind::StatementTimeout
         && batch.time_max.is_some()
         && let Error::Sqlite { message, .. } = error

@@ -1,6 +1,9 @@
 //! `Idempotency-Key`: a client's own retry returns the first result, through any node.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use ringlite::Client;
 use ringlite_tests::machine::{last_release, require_namespaces};
@@ -181,14 +184,45 @@ fn a_timeout_never_denies_an_earlier_commit() {
         let errors = [0, 1].map(|at| {
             stopped[at]["error"]
                 .as_str()
-                .map(|it| it.contains("stopped"))
+                .map(|it| it.starts_with("execute timeout"))
         });
         assert_eq!(errors, [None, Some(true)], "{first}: {stopped}");
         run("INSERT INTO go VALUES (1)");
-        assert_eq!(send(&address, "/db/request", "a", &body), stopped);
+        assert_eq!(send(&address, path, "a", &body), stopped);
         run("DELETE FROM go");
     }
     assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[1]]));
+}
+
+/// After its PRAGMA, this request could not continue in another session.
+#[test]
+fn a_keyed_request_is_not_cancelled_when_its_client_disconnects() {
+    const SLOW: &str =
+        "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000000) SELECT max(i) FROM n";
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let arguments = ["--statement-timeout", "0", "--busy-timeout", "60s"];
+    let nodes = Nodes::start(PROGRAM, directory.path(), &arguments);
+    let address = &nodes.addresses()[0];
+    results(address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
+    let insert = "INSERT INTO t VALUES (1)";
+    let body = json!(["PRAGMA foreign_keys = ON", insert, SLOW, insert]).to_string();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let head = format!("POST /db/request HTTP/1.1\r\nHost: {address}\r\nIdempotency-Key: a");
+    write!(
+        stream,
+        "{head}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
+    let count = || values(address, "SELECT count(*) FROM t")[0][0].clone();
+    wait_until("a commit", || {
+        (count() != 0).then_some(()).ok_or(String::new())
+    });
+    rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
+    drop(stream);
+    let repeated = send(address, "/db/request", "a", &body);
+    assert_eq!(repeated[3]["last_insert_id"], 2, "{repeated}");
+    assert_eq!(count(), 2);
 }
 
 /// The rows of `t` after a keyed insert.

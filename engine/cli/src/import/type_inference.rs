@@ -609,7 +609,12 @@ impl<'a> Survey<'a> {
     fn doubt(&self, Example { line, cell }: &Example, what: &str) -> String {
         let (name, cell, as_text) = (shown(&self.name), shown(cell), self.option("text"));
         let first = format!("line {line}, column {name}: {cell}");
-        format!("{first} {what}\n  {as_text} keeps the column as it is")
+        let effect = if self.is_new {
+            "keeps the column as it is"
+        } else {
+            "passes it to SQLite, which may convert or round it unless the column is TEXT"
+        };
+        format!("{first} {what}\n  {as_text} {effect}")
     }
 
     fn option(&self, kind: &str) -> String {

@@ -43,8 +43,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     if let Some(empty) = forced.iter().find(|shard| shard.has_no_data()) {
         // It would start without that shard's databases, which may include the users.
         return Err(format!(
-            "{} has no data{}, because its node is a spare or has only just joined: recover \
-             another member, or start a new cluster from a backup",
+            "{} has no data{}, or only the oldest, because its node is a spare or has only just \
+             joined: recover another member, or start a new cluster from a backup",
             args.directory.display(),
             of_shard(empty.place())
         )

@@ -341,9 +341,11 @@ impl ForcedRecovery {
         self.votes_lost || self.recovered.hard_state.term < self.end().term
     }
 
-    /// Whether the node has never received the log, as a spare.
+    /// Whether the node lacks even the entries from before it joined, as a spare does.
     pub fn has_no_data(&self) -> bool {
-        self.last() == LogIndex::ZERO && self.is_intact() && self.identity.joins
+        self.identity.joins
+            && self.is_intact()
+            && self.recovered.ends_before_join(self.identity.node)
     }
 
     /// Whether the node had stopped receiving the log.

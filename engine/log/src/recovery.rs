@@ -290,6 +290,18 @@ impl Recovered {
         Ok(known.unwrap_or_else(|| self.manifest.configuration.clone()))
     }
 
+    /// Whether the log has all entries from the first on, and none that makes this node a member.
+    pub(super) fn ends_before_join(&self, node: u64) -> bool {
+        let lists = |record: &_| {
+            let entry = self.entry(record).ok();
+            let decoded = entry.and_then(|it| Configuration::decode(it.payload).ok());
+            decoded.is_none_or(|it| it.members().iter().any(|member| member.id.0 == node))
+        };
+        let records = self.log.records.iter();
+        let mut configurations = records.filter(|record| record.kind == EntryKind::Configuration);
+        self.log.base.index == LogIndex::ZERO && !configurations.any(lists)
+    }
+
     /// The log that recovery has built from the segments.
     pub fn log(&self) -> &RecoveredLog {
         &self.log

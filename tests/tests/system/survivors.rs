@@ -47,6 +47,8 @@ struct Valve {
     /// Also whether the snapshot's connection is known.
     state: Mutex<(Passes, bool)>,
     changed: Condvar,
+    /// What passes in addition to [`SMALL_BYTES`].
+    extra_bytes: usize,
 }
 
 impl Valve {
@@ -74,7 +76,7 @@ impl Valve {
         let (mut buffer, mut carried, mut is_snapshot) = (vec![0; 64 << 10], 0, false);
         while let Ok(bytes @ 1..) = from.read(&mut buffer) {
             carried += bytes;
-            if carried > SMALL_BYTES {
+            if carried > SMALL_BYTES + self.extra_bytes {
                 let mut state = self.state.lock().unwrap();
                 is_snapshot |= !std::mem::replace(&mut state.1, true);
                 let waits = |state: &mut (Passes, bool)| match state.0 {
@@ -340,6 +342,37 @@ fn a_member_that_has_received_only_some_shards_is_not_recovered() {
     let recovery = ringlite(&["recover", "--yes"], &data);
     let refused = recovery.refusal();
     assert!(refused.contains("has no data of shard 0"), "{refused}");
+}
+
+/// Its log could end before the first user.
+#[test]
+fn a_new_member_that_has_only_the_oldest_entries_is_not_recovered() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let mut client = nodes.leader();
+    client.open(DATABASE).unwrap();
+    client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    for _ in 0..80 {
+        (client.execute("INSERT INTO t VALUES (randomblob(100000))", &[])).unwrap();
+    }
+    let valve = Arc::new(Valve {
+        extra_bytes: 3 << 20,
+        ..Valve::default()
+    });
+    valve.pass(Passes::Nothing);
+    nodes.add(|address| valve.before(address));
+    nodes.join_as(MEMBER);
+    wait_until("the first entries", || {
+        let words = nodes.words(MEMBER);
+        words
+            .contains("the format level")
+            .then_some(())
+            .ok_or(words)
+    });
+    nodes.kill(LEADER);
+    nodes.stop(MEMBER);
+    let recovery = ringlite(&["recover", "--yes"], &nodes.nodes[MEMBER].data);
+    assert!(recovery.refusal().contains("only the oldest"));
 }
 
 #[test]

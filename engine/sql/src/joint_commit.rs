@@ -133,7 +133,7 @@ impl JointCommits {
             return false;
         }
         self.lock().begun = Some(JointCommit::begin(written));
-        self.watch.set_committing(true);
+        self.watch.commits.set_committing(true);
         true
     }
 
@@ -143,9 +143,10 @@ impl JointCommits {
         statement: &mut Statement,
         connection: &Connection,
     ) -> Result<Step, Error> {
-        let stepped = match self.has_extensions && self.has_attached() {
-            true => self.step_with_extensions(statement, connection),
-            false => statement.step(),
+        let stepped = if self.has_extensions && self.has_attached() {
+            self.step_with_extensions(statement, connection)
+        } else {
+            statement.step()
         };
         let stepped = self.settle(stepped);
         if self.watch.has_failed_comparison() {
@@ -179,7 +180,7 @@ impl JointCommits {
     /// Completes or undoes the joint commit, if one has begun. Returns whether it has undone one.
     fn end(&self, has_failed: bool) -> bool {
         let begun = self.lock().begun.take();
-        self.watch.set_committing(false);
+        self.watch.commits.set_committing(false);
         begun
             .filter(|_| has_failed)
             .map(JointCommit::undo)

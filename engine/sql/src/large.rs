@@ -29,7 +29,7 @@ impl Sql {
         // Offers are taken first, so that the captures include every commit that precedes one.
         let mut offers = Vec::new();
         for (session, run) in self.off_loop.iter().filter(|(_, run)| run.writes) {
-            let Some(waiting) = run.stopper.watch.take_offer() else {
+            let Some(waiting) = run.stopper.watch.large_commit.take_offer() else {
                 continue;
             };
             let database = DatabaseId(ringlite_raft::LogIndex(waiting.large.database().label()));

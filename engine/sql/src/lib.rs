@@ -319,9 +319,10 @@ impl Sql {
         };
         self.runs += 1;
         let databases = session.databases();
-        let begun = match self.has_extensions {
-            true => run::begin_bound(session, work, request, self.runs),
-            false => run::begin(&mut self.stacks, session, work, request, self.runs),
+        let begun = if self.has_extensions {
+            run::begin_bound(session, work, request, self.runs)
+        } else {
+            run::begin(&mut self.stacks, session, work, request, self.runs)
         };
         match begun {
             Begun::Finished(finished) => Started::Ran(self.finish(request, finished, &databases)),
@@ -490,7 +491,7 @@ impl Sql {
     /// Returns `None` if its session was closed meanwhile, or if it waits before a large commit. In
     /// the latter case, [`Sql::take_judged`] returns it later.
     pub fn visit(&mut self, paused: Paused) -> Option<Started> {
-        if paused.stopper.watch.has_large_commit() {
+        if paused.stopper.watch.large_commit.is_pending() {
             self.large.parked.push(paused);
             return None;
         }
@@ -503,7 +504,7 @@ impl Sql {
             Some(_) => self.limits.event_loop_time,
             None => Duration::ZERO,
         };
-        paused.stopper.watch.set_off_loop(false);
+        paused.stopper.watch.placement.set_off_loop(false);
         match paused.resume_on_event_loop(slice) {
             Resumed::Returned(returned) => self.take_back(returned).map(Started::Ran),
             Resumed::Paused(paused) | Resumed::NeedsEventLoop(paused) => {
@@ -564,8 +565,8 @@ impl Sql {
             outcome,
             mut connection_state,
         } = finished;
-        session.stopper().watch.set_may_block(false);
-        if session.stopper().watch.take_unannounced_commit() {
+        session.stopper().watch.placement.set_may_block(false);
+        if session.stopper().watch.commits.take_unannounced() {
             // Another run may have captured the commit, and the replica then does not know whose
             // it is. The reply must wait for it all the same.
             for at in databases {

@@ -59,9 +59,12 @@ impl Sql {
 
     /// Cancels one of [`Sql::running_statements`]. `None` if none has this id.
     pub fn cancel_statement(&self, id: u64, holders: &BTreeSet<SessionId>) -> Option<Cancelled> {
-        (self.connections()).find_map(|(session, stopper)| match holders.contains(&session) {
-            true => (stopper.tracker.has_id(id)).then_some(Cancelled::Holder(session)),
-            false => stopper.cancel_read(id).then_some(Cancelled::Read),
+        (self.connections()).find_map(|(session, stopper)| {
+            if holders.contains(&session) {
+                (stopper.tracker.has_id(id)).then_some(Cancelled::Holder(session))
+            } else {
+                stopper.cancel_read(id).then_some(Cancelled::Read)
+            }
         })
     }
 
@@ -101,7 +104,7 @@ impl Sql {
                             database: at.id,
                             verb: if runs { verb_of(watch) } else { Verb::Other },
                             time,
-                            read_bytes: watch.pages_read() * page_bytes,
+                            read_bytes: watch.transaction.pages_read() * page_bytes,
                             written_bytes,
                         }),
                 );
@@ -132,8 +135,9 @@ impl Sql {
 
 /// The kind of a run's statement, if the run itself is long.
 fn verb_of(watch: &Watch) -> Verb {
-    match watch.run_time() >= LONG_TIME {
-        true => watch.verb(),
-        false => Verb::Other,
+    if watch.clock.run_time() >= LONG_TIME {
+        watch.write_state.verb()
+    } else {
+        Verb::Other
     }
 }

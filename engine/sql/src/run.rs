@@ -107,16 +107,17 @@ impl Paused {
         if self.is_thread_bound() {
             return Resumed::Returned(self.run_bound(None, Duration::MAX));
         }
-        self.stopper.watch.begin_slice(slice);
+        self.stopper.watch.clock.begin_slice(slice);
         let Some(Body::Coroutine(mut body)) = self.body.take() else {
             unreachable!("a paused run has its coroutine")
         };
         match while_running(&self.stopper.watch, || body.resume()) {
             None => {
                 self.body = Some(Body::Coroutine(body));
-                match self.stopper.watch.needs_event_loop() {
-                    true => Resumed::NeedsEventLoop(self),
-                    false => Resumed::Paused(self),
+                if self.stopper.watch.placement.needs_event_loop() {
+                    Resumed::NeedsEventLoop(self)
+                } else {
+                    Resumed::Paused(self)
                 }
             }
             Some(finished) => Resumed::Returned(Returned {
@@ -158,13 +159,13 @@ impl Paused {
 
     /// The data that it needs from the disk. `None` if it has paused for another reason.
     pub fn missing(&self) -> Option<Missing> {
-        self.stopper.watch.missing()
+        self.stopper.watch.suspender.missing()
     }
 
     /// Whether it has used up its time on the event loop. Other runs have left to wait for the disk
     /// or as a precaution, and may be short.
     pub(super) fn is_long(&self) -> bool {
-        self.missing().is_none() && !self.stopper.watch.is_heavy()
+        self.missing().is_none() && !self.stopper.watch.placement.is_heavy()
     }
 
     /// The request that it executes.
@@ -223,7 +224,7 @@ pub(super) fn begin(
     let databases = session.databases();
     let may_leave = may_leave(&work);
     if !may_leave {
-        stopper.watch.stay();
+        stopper.watch.placement.stay();
     }
     let stack = match stacks.take() {
         Ok(stack) => stack,
@@ -237,16 +238,18 @@ pub(super) fn begin(
         let stopper = Arc::clone(session.stopper());
         stopper
             .watch
+            .suspender
             .set_pauser(std::ptr::from_ref(pauser).cast_mut());
         stopper.watch.before_work(&work);
         let finished = run_to_end(session, work);
-        stopper.watch.set_pauser(std::ptr::null_mut());
+        stopper.watch.suspender.set_pauser(std::ptr::null_mut());
         finished
     });
     let watch = Arc::clone(&stopper.watch);
-    let resumed = match may_leave {
-        true => with_disk_wait(watch, || while_running(&stopper.watch, || body.resume())),
-        false => body.resume(),
+    let resumed = if may_leave {
+        with_disk_wait(watch, || while_running(&stopper.watch, || body.resume()))
+    } else {
+        body.resume()
     };
     match resumed {
         Some(finished) => {
@@ -273,7 +276,7 @@ pub(super) fn begin_bound(
 ) -> Begun {
     let stopper = Arc::clone(session.stopper());
     if !may_leave(&work) {
-        stopper.watch.stay();
+        stopper.watch.placement.stay();
         return Begun::Finished(run_to_end(session, work));
     }
     if work != Work::Continue {

@@ -106,12 +106,14 @@ impl Jobs {
             return None;
         }
         let is_turn = self.last_turn.is_none_or(|(at, used_then)| {
-            at.elapsed()
-                >= match used > used_then {
-                    true if used > limit / 4 * 3 => TURN_WHILE_FULL,
-                    true => TURN_WHILE_HIGH,
-                    false => 2 * SLICE,
-                }
+            let turn = if used <= used_then {
+                2 * SLICE
+            } else if used > limit / 4 * 3 {
+                TURN_WHILE_FULL
+            } else {
+                TURN_WHILE_HIGH
+            };
+            at.elapsed() >= turn
         });
         if is_turn {
             self.last_turn = Some((Instant::now(), used));
@@ -122,8 +124,8 @@ impl Jobs {
         let rank = |it: &Paused| {
             (
                 !it.stopper.watch.is_stopped(),
-                it.stopper.watch.awaits_turn(),
-                !it.stopper.watch.writes(),
+                it.stopper.watch.memory_turn.is_awaited(),
+                !it.stopper.watch.write_state.writes(),
                 it.run,
             )
         };
@@ -194,9 +196,10 @@ impl Queue {
     fn run_bound(&self, paused: Paused) -> Resumed {
         let jobs = self.lock();
         // Only a spare worker can exceed the limit. It serves the statements that are short.
-        let time_max = match jobs.bound_runs - jobs.fresh.len() > LONG_RUNS_MAX {
-            true => SLICE,
-            false => Duration::MAX,
+        let time_max = if jobs.bound_runs - jobs.fresh.len() > LONG_RUNS_MAX {
+            SLICE
+        } else {
+            Duration::MAX
         };
         drop(jobs);
         let (back, session, run) = (self.back.clone(), paused.request.session, paused.run);
@@ -214,16 +217,19 @@ impl Queue {
     }
 
     fn run_slice(&self, paused: Paused) {
-        let resume = || match paused.is_thread_bound() {
-            true => self.run_bound(paused),
-            false => paused.resume(SLICE),
+        let resume = || {
+            if paused.is_thread_bound() {
+                self.run_bound(paused)
+            } else {
+                paused.resume(SLICE)
+            }
         };
         let resumed = std::panic::catch_unwind(AssertUnwindSafe(resume));
         let event = match resumed {
             Ok(Resumed::Paused(paused)) => {
                 let mut jobs = self.lock();
                 // The event loop has counted only the runs that it knew to be long.
-                if jobs.long.len() >= LONG_RUNS_MAX && paused.stopper.watch.is_heavy() {
+                if jobs.long.len() >= LONG_RUNS_MAX && paused.stopper.watch.placement.is_heavy() {
                     paused.stop(StopReason::TooManyLong);
                 }
                 jobs.long.push_back(paused);

@@ -40,7 +40,7 @@ impl Attachments {
         let stepped = connection.step(statement);
         find_databases(connection);
         // The run was granted only the write locks of the databases with which it began.
-        connection.watch().forbid_writing();
+        connection.watch().write_state.forbid_writing();
         let now = connection.databases();
         let is_new =
             |database: &&SessionDatabase| before.iter().all(|old| old.schema != database.schema);

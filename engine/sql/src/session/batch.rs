@@ -111,7 +111,8 @@ impl SqlSession {
 
     fn begin_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         if let Some(time) = batch.time_max {
-            self.connection.watch().shorten(Duration::from_nanos(time));
+            let time = Duration::from_nanos(time);
+            self.connection.watch().clock.shorten(time);
         }
         if batch.is_transaction && !batch.progress.has_begun {
             self.control("BEGIN")?;
@@ -130,7 +131,7 @@ impl SqlSession {
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
             self.begin_request(batch)?;
             let (begun, was_open) = (Instant::now(), self.in_transaction());
-            let mut commits = self.connection.watch().commit_count();
+            let mut commits = self.connection.watch().commits.count();
             let mut answer = match self.run_statement(statement, batch, &mut commits) {
                 Ok(answer) => answer,
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
@@ -178,7 +179,7 @@ impl SqlSession {
                 return self.stop_between_statements(batch);
             }
             if has_more && batch.is_chain {
-                self.connection.watch().restart_timeout();
+                self.connection.watch().clock.restart_timeout();
             }
             // A permission that was revoked during one statement does not apply to the next.
             self.refresh_permissions();
@@ -198,11 +199,13 @@ impl SqlSession {
     }
 
     fn stop_between_statements(&mut self, batch: &mut Batch) -> Result<(), Stop> {
-        let (error, commits) = (Error::interrupted(), self.connection.watch().commit_count());
+        let commits = self.connection.watch().commits.count();
+        let error = Error::interrupted();
         // A transaction may have been cancelled for the statement that has just ended.
-        match batch.is_transaction {
-            true => Err(error.into()),
-            false => self.stop_batch(batch, error, commits, Instant::now()),
+        if batch.is_transaction {
+            Err(error.into())
+        } else {
+            self.stop_batch(batch, error, commits, Instant::now())
         }
     }
 
@@ -219,7 +222,7 @@ impl SqlSession {
     ) -> Result<(), Stop> {
         let mut error = self.connection.explain(error);
         // An interrupt can hide the result of a statement that has committed.
-        let has_committed = commits != self.connection.watch().commit_count();
+        let has_committed = commits != self.connection.watch().commits.count();
         let stays_open = batch.keeps_transaction && self.in_transaction();
         let is_result = error.is_cancellation()
             || error.kind() == ErrorKind::StatementTimeout
@@ -248,13 +251,14 @@ impl SqlSession {
         if !batch.is_transaction && self.in_transaction() {
             self.roll_back_unfinished(batch)?;
         }
-        match self.reject_leftovers(batch) {
-            _ if !self.in_transaction() => Ok(()),
-            true => Ok(self.abort().map(drop)?),
-            false => {
-                self.store_last_progress(batch)?;
-                self.control("COMMIT")
-            }
+        let has_leftovers = self.reject_leftovers(batch);
+        if !self.in_transaction() {
+            Ok(())
+        } else if has_leftovers {
+            Ok(self.abort().map(drop)?)
+        } else {
+            self.store_last_progress(batch)?;
+            self.control("COMMIT")
         }
     }
 
@@ -316,7 +320,7 @@ impl SqlSession {
             // One text can end a transaction and begin another.
             self.was_outside |= !self.in_transaction();
             (answer, answer_bytes) = ran?;
-            *commits = self.connection.watch().commit_count();
+            *commits = self.connection.watch().commits.count();
             if start.is_some() && self.in_transaction() {
                 batch.progress.transaction_start = start.map(Box::new);
             }
@@ -389,9 +393,10 @@ impl SqlSession {
         mut step: Step,
         batch: &Batch,
     ) -> Result<(StatementResult, usize), Error> {
-        let columns = match batch.names_tables {
-            true => statement.columns_of_tables(),
-            false => statement.columns(),
+        let columns = if batch.names_tables {
+            statement.columns_of_tables()
+        } else {
+            statement.columns()
         };
         let mut rows = PackedRows::new(columns, statement.declared_types());
         let writes = !only_reads(statement);
@@ -421,9 +426,10 @@ impl SqlSession {
             let has_written = step == Step::Row && self.connection.undo_returning(statement);
             // Other requests need the memory more urgently than this batch's next statement.
             reserve(batch, 0)?;
-            return Err(match has_written && !batch.is_transaction {
-                true => Error::returned_too_much(),
-                false => error,
+            return Err(if has_written && !batch.is_transaction {
+                Error::returned_too_much()
+            } else {
+                error
             });
         }
         rows.finish();

@@ -108,8 +108,7 @@ impl Cursor {
         // A write makes all its changes before its first row, and keeps them if it is reset between
         // two rows. So it is not abandoned here: if SQLite sees the interrupt, it rolls it back.
         let writes = !self.statement.is_readonly();
-        let returns = self.statement.is_write_of_rows();
-        connection.watch().set_returning(returns);
+        (connection.watch().stop_signal).set_returning(self.statement.is_write_of_rows());
         let mut memory = memory.filter(|_| !writes);
         let (mut rows, mut bytes, mut checked_at) = (Vec::new(), 0, 0);
         let mut failed = None;
@@ -139,9 +138,10 @@ impl Cursor {
                 }
             }
             if matches!(self.limit, RowLimit::Whole { bytes_max } if bytes > bytes_max) {
-                failed = Some(match connection.undo_returning(&mut self.statement) {
-                    true => Error::returned_too_much(),
-                    false => Error::result_too_large(),
+                failed = Some(if connection.undo_returning(&mut self.statement) {
+                    Error::returned_too_much()
+                } else {
+                    Error::result_too_large()
                 });
                 break;
             }
@@ -216,7 +216,7 @@ impl Cursor {
     ) -> Result<(), Error> {
         reads.end_read(self.read, &self.statement);
         let ended = connection.reset(&mut self.statement);
-        connection.watch().set_returning(false);
+        connection.watch().stop_signal.set_returning(false);
         statements.keep(self.statement, self.home);
         ended
     }

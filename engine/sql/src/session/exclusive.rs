@@ -134,6 +134,7 @@ impl SqlSession {
         self.connection.watch().begin(limits, may_write, may_write);
         self.connection
             .watch()
+            .placement
             .set_may_block(limits.threads_may_block);
     }
 
@@ -144,7 +145,7 @@ impl SqlSession {
 
     /// The time since the last statement began.
     pub(crate) fn run_time(&self) -> Duration {
-        self.connection.watch().run_time()
+        self.connection.watch().clock.run_time()
     }
 
     /// Begins or ends a read transaction, without the session's bookkeeping.
@@ -199,9 +200,9 @@ impl SqlSession {
             return commit(self);
         };
         let progress = progress::executed(self.connection.executed_counts());
-        self.connection.watch().record_with(id, &progress);
+        self.connection.watch().commits.record_with(id, &progress);
         let committed = commit(self);
-        self.connection.watch().record_as(None);
+        self.connection.watch().commits.record_as(None);
         committed
     }
 
@@ -235,10 +236,11 @@ impl SqlSession {
                 .roll_back_failed_comparison(self.connection.sqlite());
             return exposed.result.map(|_| Err(error));
         }
-        let settled = match exposed.has_rolled_back {
+        let settled = if exposed.has_rolled_back {
             // A SAVEPOINT may have begun another transaction since.
-            true => self.abort().and(Err(Error::rolled_back_earlier())),
-            false => Ok(()),
+            self.abort().and(Err(Error::rolled_back_earlier()))
+        } else {
+            Ok(())
         };
         let result = exposed
             .result?
@@ -260,7 +262,7 @@ impl SqlSession {
 
     fn begin_statement(&mut self, limits: &RunLimits) {
         let watch = self.connection.watch();
-        let writes = watch.may_write();
+        let writes = watch.write_state.may_write();
         watch.begin(limits, writes, writes);
         self.begin_run();
     }

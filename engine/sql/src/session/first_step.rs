@@ -38,12 +38,12 @@ impl SqlSession {
         // SQLite counts the EXPLAIN of a write as a write, although it does not run it.
         if !statement.is_readonly() && !statement.explains() {
             let watch = self.connection.watch();
-            if !watch.may_write() {
+            if !watch.write_state.may_write() {
                 return Err(Stop::NeedsWriteLock);
             }
-            watch.note_write(statement.verb());
+            watch.write_state.note_write(statement.verb());
             if statement.control().is_none() {
-                watch.note_change(statement.only_removes());
+                watch.transaction.note_change(statement.only_removes());
             }
             attached::share_conflicts(&self.connection);
         }
@@ -183,7 +183,10 @@ impl SqlSession {
         stepped: &Result<Step, Error>,
         was_recompiled: bool,
     ) -> Result<bool, Stop> {
-        if was_recompiled && statement.is_readonly() && self.connection.watch().is_off_loop() {
+        if was_recompiled
+            && statement.is_readonly()
+            && self.connection.watch().placement.is_off_loop()
+        {
             // The schema has changed. During the recompilation the run has moved to a worker, so
             // its snapshots were not taken at the same moment. A write needs no retry, because no
             // other session commits meanwhile.
@@ -279,9 +282,9 @@ impl SqlSession {
         session.settings = authorizer::settings(self.connection.sqlite());
         (session.cache_size, session.counts) = (own.cache_size, own.counts);
         // The run must not move to a worker while it opens a connection.
-        self.connection.watch().set_committing(true);
+        self.connection.watch().commits.set_committing(true);
         let newest = session.connect();
-        self.connection.watch().set_committing(false);
+        self.connection.watch().commits.set_committing(false);
         let newest = newest.map_err(|(_, error)| error)?;
         let limits = RunLimits {
             statement_time: read_validation::TIME_MAX,
@@ -289,7 +292,7 @@ impl SqlSession {
         };
         newest.connection.watch().begin(&limits, false, false);
         // It has no coroutine, so a read that calls a slow function counts as changed.
-        newest.connection.watch().stay();
+        newest.connection.watch().placement.stay();
         Ok(newest)
     }
 }

@@ -37,10 +37,10 @@ impl SqlSession {
         if self.recording.is_decided() || !self.may_change_own_database() {
             return Ok(());
         }
-        if !self.connection.watch().may_write() {
+        if !self.connection.watch().write_state.may_write() {
             return Err(Stop::NeedsWriteLock);
         }
-        self.connection.watch().note_write(Verb::Other);
+        self.connection.watch().write_state.note_write(Verb::Other);
         Ok(())
     }
 
@@ -149,7 +149,7 @@ impl SqlSession {
         let Some(key) = self.recording.key() else {
             return outcome;
         };
-        let may_store = self.connection.watch().writes()
+        let may_store = self.connection.watch().write_state.writes()
             && !self.deletion.is_committed()
             && (self.recording.has_committed(&self.connection) || self.may_change_own_database());
         let outcome = match outcome {

@@ -45,9 +45,9 @@ impl SessionConnection {
             return Ok(Vec::new());
         }
         // The run must not pause here: it may have committed, and not yet recorded its result.
-        self.watch().set_committing(true);
+        self.watch().commits.set_committing(true);
         let names = self.list_temporary_objects(count);
-        self.watch().set_committing(false);
+        self.watch().commits.set_committing(false);
         names
     }
 

@@ -59,7 +59,7 @@ impl Recording {
             id: recorded.id,
             key: recorded.key,
             has_committed: recorded.has_committed || recorded.progress.is_some(),
-            commit_count: connection.watch().commit_count(),
+            commit_count: connection.watch().commits.count(),
             earlier: recorded.progress,
             user: user_to_record(access, recorded.id),
             answers: BatchEncoder::default(),
@@ -82,7 +82,7 @@ impl Recording {
     /// Whether any attempt has committed a part of the write.
     pub(super) fn has_committed(&self, connection: &SessionConnection) -> bool {
         self.write.as_ref().is_some_and(|write| {
-            write.has_committed || write.commit_count != connection.watch().commit_count()
+            write.has_committed || write.commit_count != connection.watch().commits.count()
         })
     }
 
@@ -143,7 +143,8 @@ impl Recording {
         work: &mut Work,
     ) -> Option<Outcome> {
         let id = self.write.as_ref().map(|write| write.id);
-        (connection.watch()).record_as(id.filter(|_| self.key().is_none()));
+        let id = id.filter(|_| self.key().is_none());
+        connection.watch().commits.record_as(id);
         let earlier = self.write.as_mut()?.earlier.take()?;
         let answers_max = match work {
             Work::Batch(batch) => batch.statements.len(),
@@ -200,11 +201,11 @@ impl Recording {
         let (watch, has_committed) = (connection.watch(), self.has_committed(connection));
         let Some(mut write) = self.write.take() else {
             if !has_cursor {
-                watch.record_as(None);
+                watch.commits.record_as(None);
             }
             return outcome;
         };
-        watch.complete_note(|| {
+        watch.commits.complete_note(|| {
             let counts = connection.executed_counts();
             let progress = match &outcome {
                 Outcome::Reply(Reply::Executed(_)) => progress::executed(counts),
@@ -220,10 +221,12 @@ impl Recording {
             };
             progress::of_user(write.user, progress)
         });
-        match has_cursor && connection.has_write_lock() && !connection.in_transaction() {
+        if has_cursor && connection.has_write_lock() && !connection.in_transaction() {
             // The query commits when it ends, which another request will cause.
-            true => watch.record_with(write.id, &progress::lost(connection.executed_counts())),
-            false => watch.record_as(None),
+            let progress = progress::lost(connection.executed_counts());
+            watch.commits.record_with(write.id, &progress);
+        } else {
+            watch.commits.record_as(None);
         }
         match outcome {
             Outcome::NeedsWriteLock(work) => {
@@ -314,12 +317,13 @@ fn record_unfinished(
 ) {
     // Another session would lack the settings, temporary tables or attached databases that the
     // remaining statements may depend on.
-    connection
-        .watch()
-        .complete_note(|| match has_used_session_state {
-            true => Vec::new(),
-            false => encode(connection.executed_counts(), connection.counts().changes.1),
-        });
+    connection.watch().commits.complete_note(|| {
+        if has_used_session_state {
+            Vec::new()
+        } else {
+            encode(connection.executed_counts(), connection.counts().changes.1)
+        }
+    });
 }
 
 /// Skips the part of `work` that is committed. Returns `None` if the progress does not fit it.

@@ -220,13 +220,44 @@ pub(in super::super) fn take_oversized() -> bool {
     IS_OVERSIZED.take()
 }
 
+/// The state of a run that decides whether its allocations may fail.
+#[derive(Default)]
+pub(super) struct HeapUse {
+    /// Whether this is a compile outside a coroutine, which is aborted when its time is over.
+    is_trial: AtomicBool,
+    /// About how much the run has allocated while the heap was half full.
+    grown_bytes: AtomicIsize,
+}
+
+impl HeapUse {
+    fn is_trial(&self) -> bool {
+        self.is_trial.load(Ordering::Relaxed)
+    }
+
+    fn set_trial(&self, is_trial: bool) {
+        self.is_trial.store(is_trial, Ordering::Relaxed);
+    }
+
+    fn grown_bytes(&self) -> isize {
+        self.grown_bytes.load(Ordering::Relaxed)
+    }
+
+    fn grow(&self, bytes: isize) {
+        self.grown_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn reset_growth(&self) {
+        self.grown_bytes.store(0, Ordering::Relaxed);
+    }
+}
+
 impl Watch {
     /// Calls `compile`, which cannot pause and whose failure does no harm. Its allocations fail
     /// once its time is over.
     pub(in super::super) fn trial<T>(&self, compile: impl FnOnce() -> T) -> T {
-        self.is_trial.store(true, Ordering::Relaxed);
+        self.heap_use.set_trial(true);
         let compiled = while_running(self, compile);
-        self.is_trial.store(false, Ordering::Relaxed);
+        self.heap_use.set_trial(false);
         compiled
     }
 }
@@ -275,13 +306,12 @@ fn before_allocating(bytes: c_int, growth: c_int) -> bool {
     let Some(watch) = watch_to_consult(bytes) else {
         return true;
     };
-    if watch.is_trial.load(Ordering::Relaxed) {
+    if watch.heap_use.is_trial() {
         return !watch.must_stop();
     }
     let (pauses, growth) = (watch.should_pause_before(bytes), growth.max(0));
     if is_growing {
-        let counted = GROWN_BYTES_MAX.max(growth as isize);
-        watch.grown_bytes.fetch_add(counted, Ordering::Relaxed);
+        watch.heap_use.grow(GROWN_BYTES_MAX.max(growth as isize));
     }
     let waits = watch.needs_turn(used_bytes() as usize, growth as usize, is_growing);
     if !(pauses || waits) || !holds_no_other_mutex() {
@@ -375,7 +405,7 @@ fn may_exceed(limit: isize, excess: isize, bytes: isize) -> bool {
     IS_OVERSIZED.set(bytes > limit);
     // SAFETY: as in `watch_to_consult`.
     let watch = unsafe { RUNNING.get().as_ref() };
-    let grown = watch.map_or(0, |it| it.grown_bytes.load(Ordering::Relaxed));
+    let grown = watch.map_or(0, |it| it.heap_use.grown_bytes());
     let small = limit / SMALL_RUN_DIVISOR;
     excess <= 2 * small && bytes.max(grown) <= small
 }

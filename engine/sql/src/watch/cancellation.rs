@@ -41,7 +41,7 @@ impl Watch {
             if is_cancelled() {
                 self.stop(StopReason::Interrupted);
             }
-            self.begin_slice(POLL_INTERVAL);
+            self.clock.begin_slice(POLL_INTERVAL);
         }
     }
 }

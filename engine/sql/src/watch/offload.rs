@@ -3,13 +3,13 @@
 
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI32, AtomicPtr, Ordering};
 
 use ringlite_replica::request::{Source, Work};
 use ringlite_replica::rows::Value;
 use rusqlite::{Connection, ffi};
 
-use super::{NEVER, Watch};
+use super::Watch;
 
 /// A request or a value of this size is not processed on the event loop.
 pub(super) const LARGE_BYTES: usize = 256 << 10;
@@ -24,7 +24,7 @@ const CLIENT_DATA: &CStr = c"ringlite watch";
 unsafe extern "C" fn must_stop(watch: *mut c_void) -> c_int {
     // SAFETY: the argument is the watch, of which the connection owns a reference.
     let watch = unsafe { &*watch.cast::<Watch>() };
-    c_int::from(watch.must_stop() && !watch.has_statement_ended())
+    c_int::from(watch.must_stop() && !watch.progress_handler.has_statement_ended())
 }
 
 unsafe extern "C" fn release(watch: *mut c_void) {
@@ -63,19 +63,44 @@ pub(in super::super) unsafe fn step(
 ) -> c_int {
     // SAFETY: the statement is live.
     let step = || unsafe { ffi::sqlite3_step(raw) };
-    match watch_of(connection) {
-        Some(watch) if rolls_back => watch.with_check_steps(connection, 0, step),
-        Some(watch) => {
-            let outer = watch.stepping.swap(raw, Ordering::Relaxed);
+    match watch_of(connection).map(|watch| &watch.progress_handler) {
+        Some(handler) if rolls_back => handler.with_check_steps(connection, 0, step),
+        Some(handler) => {
+            let outer = handler.stepping.swap(raw, Ordering::Relaxed);
             let code = step();
-            watch.stepping.store(outer, Ordering::Relaxed);
+            handler.stepping.store(outer, Ordering::Relaxed);
             code
         }
         None => step(),
     }
 }
 
-impl Watch {
+/// The state of the connection's progress handler.
+#[derive(Default)]
+pub(super) struct ProgressHandler {
+    /// Its usual interval, in instructions.
+    check_steps: AtomicI32,
+    /// The statement whose step is in progress, or null.
+    stepping: AtomicPtr<ffi::sqlite3_stmt>,
+}
+
+impl ProgressHandler {
+    fn set_check_steps(&self, steps: c_int) {
+        self.check_steps.store(steps, Ordering::Relaxed);
+    }
+
+    fn with_check_steps<T>(
+        &self,
+        connection: &Connection,
+        steps: c_int,
+        step: impl FnOnce() -> T,
+    ) -> T {
+        set_progress_steps(connection, steps);
+        let stepped = step();
+        set_progress_steps(connection, self.check_steps.load(Ordering::Relaxed));
+        stepped
+    }
+
     /// SQLite calls the progress handler once more after a statement has ended. A stop would then
     /// report an interrupt without undoing the statement's changes. This also holds while a step
     /// recompiles its statement, which the authorizer stops instead.
@@ -84,14 +109,16 @@ impl Watch {
         // SAFETY: the pointer is set only within a step of that statement, which has called this.
         !statement.is_null() && unsafe { ffi::sqlite3_stmt_busy(statement) } == 0
     }
+}
 
+impl Watch {
     /// Makes a new connection consult this watch after every `steps` instructions.
     pub(in super::super) fn watch_progress(
         self: &Arc<Self>,
         connection: &Connection,
         steps: c_int,
     ) -> rusqlite::Result<()> {
-        self.check_steps.store(steps, Ordering::Relaxed);
+        self.progress_handler.set_check_steps(steps);
         let share = Arc::into_raw(Arc::clone(self)).cast_mut().cast();
         // SAFETY: the connection is open. SQLite calls the destructor also if it fails.
         let code = unsafe {
@@ -105,16 +132,11 @@ impl Watch {
         Ok(())
     }
 
-    /// Whether the run, or the query that it continues, is heavy.
-    pub(in super::super) fn is_heavy(&self) -> bool {
-        self.is_heavy.load(Ordering::Relaxed)
-    }
-
     /// A run starts. It is heavy if its request is large or it continues a heavy query.
     pub(in super::super) fn before_work(&self, work: &Work) {
         if *work != Work::Continue {
             let is_large = request_bytes(work) >= LARGE_BYTES;
-            self.is_heavy.store(is_large, Ordering::Relaxed);
+            self.placement.set_heavy(is_large);
         } else if self.must_leave() {
             self.pause();
         }
@@ -131,53 +153,45 @@ impl Watch {
         step: impl FnOnce() -> T,
     ) -> T {
         if is_costly {
-            self.is_heavy.store(true, Ordering::Relaxed);
+            self.placement.set_heavy(true);
         }
-        if !self.is_heavy() && !self.is_stopped() {
+        if !self.placement.is_heavy() && !self.is_stopped() {
             return step();
         }
         if self.must_leave() && !takes_snapshots {
             self.pause();
         }
         if self.must_leave() {
-            self.pauses_at.store(0, Ordering::Relaxed);
+            self.clock.end_slice();
         } else if !self.is_stopped() {
             return step();
         }
         // It leaves or stops at the first call of the progress handler.
-        self.with_check_steps(connection, 1, step)
-    }
-
-    fn with_check_steps<T>(
-        &self,
-        connection: &Connection,
-        steps: c_int,
-        step: impl FnOnce() -> T,
-    ) -> T {
-        set_progress_steps(connection, steps);
-        let stepped = step();
-        set_progress_steps(connection, self.check_steps.load(Ordering::Relaxed));
-        stepped
+        self.progress_handler.with_check_steps(connection, 1, step)
     }
 
     /// Whether the run has to pause before it allocates or processes this many bytes.
     pub(super) fn should_pause_before(&self, bytes: usize) -> bool {
-        let large_bytes = match self.has_attached() {
-            true => LARGE_BYTES_WITH_ATTACHED,
-            false => LARGE_BYTES,
+        let large_bytes = if self.has_attached() {
+            LARGE_BYTES_WITH_ATTACHED
+        } else {
+            LARGE_BYTES
         };
         if bytes >= large_bytes {
-            self.is_heavy.store(true, Ordering::Relaxed);
-        } else if self.has_attached() && !self.is_off_loop() {
+            self.placement.set_heavy(true);
+        } else if self.has_attached() && !self.placement.is_off_loop() {
             return false;
         }
-        let is_late = || self.now() >= self.pauses_at.load(Ordering::Relaxed);
+        let is_late = || self.clock.is_slice_over(self.clock.now());
         self.must_leave() || self.may_pause() && is_late()
     }
 
     fn must_leave(&self) -> bool {
-        let has_time_limit = self.pauses_at.load(Ordering::Relaxed) != NEVER;
-        self.is_heavy() && !self.is_off_loop() && has_time_limit && self.may_pause()
+        let has_time_limit = !self.clock.is_slice_endless();
+        self.placement.is_heavy()
+            && !self.placement.is_off_loop()
+            && has_time_limit
+            && self.may_pause()
     }
 }
 

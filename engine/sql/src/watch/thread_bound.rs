@@ -10,15 +10,15 @@
 //! [`Watch::enter_event_loop`]. A coroutine moves to the event loop for them. A thread-bound run
 //! makes the event loop wait instead, up to the point at which a coroutine would leave it again.
 
-use std::sync::MutexGuard;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use ringlite_replica::request::StopReason;
 use ringlite_runtime::lock;
 
-use super::{NEVER, Watch};
+use super::Watch;
 
 /// How often a run that waits for the event loop checks whether it must stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,27 +45,45 @@ pub(crate) type SendRequest = Box<dyn Fn(ExclusionRequest) + Send>;
 
 /// A thread-bound run's connection to the event loop.
 #[derive(Default)]
-pub(super) struct LoopLink {
+struct LoopLink {
     /// `None` if the event loop's own thread executes the run.
     send_request: Option<SendRequest>,
     /// Set while the event loop waits.
     exclusion: Option<Exclusion>,
 }
 
-impl Watch {
+/// Whether the run keeps one worker from its start to its end.
+#[derive(Default)]
+pub(super) struct ThreadBinding {
+    is_bound: AtomicBool,
+    loop_link: Mutex<LoopLink>,
+}
+
+impl ThreadBinding {
+    pub(super) fn is_bound(&self) -> bool {
+        self.is_bound.load(Ordering::Relaxed)
+    }
+
+    fn bind(&self) {
+        self.is_bound.store(true, Ordering::Relaxed);
+    }
+
+    fn unbind(&self) {
+        self.is_bound.store(false, Ordering::Relaxed);
+        *self.loop_link() = LoopLink::default();
+    }
+
     fn loop_link(&self) -> MutexGuard<'_, LoopLink> {
         lock(&self.loop_link)
     }
+}
 
+impl Watch {
     /// Makes the current run thread-bound, before it leaves the event loop.
     pub(crate) fn bind_to_thread(&self) {
-        self.is_thread_bound.store(true, Ordering::Relaxed);
-        self.is_heavy.store(true, Ordering::Relaxed);
-        self.set_may_block(true);
-    }
-
-    pub(super) fn is_thread_bound(&self) -> bool {
-        self.is_thread_bound.load(Ordering::Relaxed)
+        self.thread_binding.bind();
+        self.placement.set_heavy(true);
+        self.placement.set_may_block(true);
     }
 
     /// Executes a thread-bound run on the calling thread. It is stopped after `time_max`.
@@ -76,22 +94,21 @@ impl Watch {
         run: impl FnOnce() -> T,
     ) -> T {
         /// Also releases the event loop after a panic.
-        struct Unbind<'a>(&'a Watch);
+        struct Unbind<'a>(&'a ThreadBinding);
         impl Drop for Unbind<'_> {
             fn drop(&mut self) {
-                self.0.is_thread_bound.store(false, Ordering::Relaxed);
-                *self.0.loop_link() = LoopLink::default();
+                self.0.unbind();
             }
         }
-        self.loop_link().send_request = send_request;
-        self.begin_slice(time_max);
-        let _unbind = Unbind(self);
+        self.thread_binding.loop_link().send_request = send_request;
+        self.clock.begin_slice(time_max);
+        let _unbind = Unbind(&self.thread_binding);
         run()
     }
 
     /// Blocks until the event loop waits for this run, or the run is stopped.
     pub(super) fn exclude_event_loop(&self) {
-        let mut link = self.loop_link();
+        let mut link = self.thread_binding.loop_link();
         if let Some(send_request) = &link.send_request {
             let (request, granted) = mpsc::channel();
             send_request(ExclusionRequest(request));
@@ -100,7 +117,7 @@ impl Watch {
                     Ok(exclusion) => link.exclusion = Some(exclusion),
                     // The session has been closed.
                     Err(RecvTimeoutError::Disconnected) => self.stop(StopReason::Interrupted),
-                    Err(RecvTimeoutError::Timeout) => self.check_deadline(self.now()),
+                    Err(RecvTimeoutError::Timeout) => self.check_deadline(self.clock.now()),
                 }
                 if self.is_stopped() {
                     link.exclusion = None;
@@ -108,19 +125,19 @@ impl Watch {
                 }
             }
         }
-        self.set_off_loop(false);
+        self.placement.set_off_loop(false);
         // The next clock check releases the event loop.
-        self.pauses_at.store(0, Ordering::Relaxed);
+        self.clock.end_slice();
     }
 
     /// Called where a coroutine would pause. Releases the event loop if that waits for this run.
     /// Otherwise the `time_max` of [`Watch::run_bound`] is over.
     pub(super) fn pause_bound(&self) {
-        if self.is_off_loop() {
+        if self.placement.is_off_loop() {
             return self.stop(StopReason::TooManyLong);
         }
-        self.set_off_loop(true);
-        self.pauses_at.store(NEVER, Ordering::Relaxed);
-        self.loop_link().exclusion = None;
+        self.placement.set_off_loop(true);
+        self.clock.begin_endless_slice();
+        self.thread_binding.loop_link().exclusion = None;
     }
 }

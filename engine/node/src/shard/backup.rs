@@ -51,7 +51,7 @@ pub struct PinnedShard {
 }
 
 impl PinnedShard {
-    pub(super) fn pin(replica: &Replica, sql: &Sql, wanted: &PinRequest) -> Result<Self> {
+    fn pin(replica: &Replica, sql: &Sql, wanted: &PinRequest) -> Result<Self> {
         let incomplete = || Error::busy(BusyReason::DatabaseIncomplete);
         let changed = replica.databases_changed_since(wanted.changed_since);
         let others = (wanted.others.iter()).filter_map(|id| replica.database_of(*id));
@@ -67,6 +67,12 @@ impl PinnedShard {
             databases: pins.collect::<Result<_>>()?,
             count: replica.database_count(),
         })
+    }
+}
+
+impl Shard {
+    pub(super) fn pin_databases(&self, wanted: &PinRequest) -> Result<PinnedShard> {
+        self.with_replica(|replica| PinnedShard::pin(replica, &self.sql.borrow(), wanted))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringlite_replica::{Input, Offer, Replica};
 
-use super::halt::Halt;
+use super::Shard;
 use super::replica_handle::ReplicaHandle;
 pub(super) use ringlite_protocol::status::LongWork;
 use ringlite_runtime::executor;
@@ -58,19 +58,26 @@ impl ChunkWriters {
     }
 }
 
-/// Waits until the received chunks of all restores are on disk, and reports failed restores to the
-/// replica.
-pub(super) async fn wait_for_restores(sql: &RefCell<Sql>, replica: &ReplicaHandle, halt: &Halt) {
-    while !halt.is_raised() && sql.borrow().has_queued_chunks() {
-        executor::sleep(WRITERS_POLL).await;
+impl Shard {
+    /// Waits until the received chunks of all restores are on disk, and reports failed restores to
+    /// the replica. So a client sends no faster than the disk writes, and gets an error if a write
+    /// fails.
+    pub(crate) async fn wait_for_restores(&self) {
+        while !self.halted.is_raised() && self.sql.borrow().has_queued_chunks() {
+            executor::sleep(WRITERS_POLL).await;
+        }
+        for restore in self.sql.borrow().failed_restores() {
+            self.replica.push(Input::RestoreFailed { restore });
+        }
     }
-    for restore in sql.borrow().failed_restores() {
-        replica.push(Input::RestoreFailed { restore });
+
+    /// The long-running transactions and checkpoints in this shard's databases.
+    pub(crate) fn long_work(&self) -> Vec<LongWork> {
+        self.with_replica(|replica| list(replica, &self.sql.borrow()))
     }
 }
 
-/// The long-running transactions and checkpoints in a shard's databases.
-pub(super) fn list(replica: &Replica, sql: &Sql) -> Vec<LongWork> {
+fn list(replica: &Replica, sql: &Sql) -> Vec<LongWork> {
     let writes = sql.long_writes();
     let mut all = Vec::new();
     for database in replica.databases() {

@@ -3,10 +3,11 @@
 mod capture;
 mod duplicate_cluster;
 mod health;
+mod introduction;
 mod leader_priority;
 mod other_cluster;
 mod recovered;
-pub(super) mod settings;
+mod settings;
 mod successor;
 
 use std::cell::{Cell, RefCell};
@@ -17,19 +18,16 @@ use std::time::{Duration, Instant};
 pub(super) use capture::CaptureSupport;
 pub(super) use duplicate_cluster::DuplicateDetector;
 pub(super) use health::Health;
-pub(super) use recovered::RecoveredMembers;
 use ringlite_log::KnownMember;
 use ringlite_raft::{MemberRole, Membership, NodeId};
 use ringlite_replica::{Input, Replica, member::Member};
 
-use super::TICK;
 use super::halt::Halt;
 use super::handles::Shards;
 use super::replica_handle::ReplicaHandle;
-use ringlite_client::ClientError;
+use super::{Shard, TICK};
 use ringlite_peers::copies::Copies;
 use ringlite_peers::handshake::Hello;
-use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::link::{self, PeerLink};
 use ringlite_peers::seeds::Seeds;
 use ringlite_peers::{Incoming, Peers};
@@ -38,18 +36,6 @@ use ringlite_runtime::tls::Stream;
 
 /// How often a node without a leader searches its seed addresses for the other members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Reports changes of this node's address or options to the leader, over the network. No other
-/// member is contacted, because a recovered one is the leader of another cluster.
-pub(super) async fn introduce_to_leader(
-    replica: &ReplicaHandle,
-    peers: &Peers,
-    introduction: &Introduction,
-) -> Result<(), ClientError> {
-    let leader = Vec::from_iter(replica.leader(peers).map(|leader| leader.address));
-    joining::introduce(peers.identity(), introduction, &leader, peers.transport()).await?;
-    Ok(())
-}
 
 /// Keeps the links in line with the configuration, and passes their events to the replica.
 pub(super) struct Members {
@@ -150,9 +136,10 @@ impl Members {
     pub(super) fn report_own_removal(&self) {
         if self.replica.with(Replica::is_removed) && !self.has_logged_removal.replace(true) {
             let prefix = self.peers.place().prefix();
-            let remedy = match self.peers.identity().is_managed {
-                true => "add it again",
-                false => "start it with an empty data directory and --join",
+            let remedy = if self.peers.identity().is_managed {
+                "add it again"
+            } else {
+                "start it with an empty data directory and --join"
             };
             warn!(
                 "{prefix}this node was removed from the cluster: it no longer serves requests \
@@ -229,7 +216,7 @@ impl Members {
     /// Searches the seed addresses for members whenever no leader is known, since all members may
     /// have changed their addresses since they were last in contact. A sole voter also searches for
     /// a missing member, which may have been recovered at another address.
-    pub(super) async fn search(&self, seeds: &Seeds) {
+    async fn search(&self, seeds: &Seeds) {
         let mut has_waited = false;
         while !self.halt.is_raised() {
             let is_lost = has_waited && self.replica.with(Replica::leader_id).is_none();
@@ -241,5 +228,12 @@ impl Members {
             executor::sleep(SEARCH_INTERVAL).await;
             has_waited = true;
         }
+    }
+}
+
+impl Shard {
+    /// See [`Members::search`].
+    pub(crate) async fn look_for_members(self: Rc<Self>, seeds: Seeds) {
+        self.members.search(&seeds).await;
     }
 }

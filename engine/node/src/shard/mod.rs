@@ -34,6 +34,7 @@ mod members;
 mod memory_warning;
 mod pages;
 mod paused_runs;
+mod peer_connections;
 pub mod pending_requests;
 pub mod positions;
 mod publisher;
@@ -43,7 +44,6 @@ mod repair;
 mod replica_handle;
 mod runs;
 mod scouts;
-mod services;
 pub mod snapshots;
 mod spare;
 mod statements;
@@ -88,7 +88,7 @@ use users::UsersDatabase;
 use watches::Watches;
 
 use ringlite_log::shard_directory::Recovered;
-use ringlite_log::{Log, LogWriter, ManifestFile, StagingArea, StorageError, WriteDone};
+use ringlite_log::{Claim, Log, LogWriter, ManifestFile, StagingArea, StorageError, WriteDone};
 use ringlite_peers::Peers;
 use ringlite_peers::other_cluster::Moves;
 use ringlite_runtime::executor;
@@ -296,6 +296,16 @@ impl Shard {
         &self.peers
     }
 
+    /// Transfers leadership, if this node is the leader and another can take over, and waits until
+    /// the transfer has ended.
+    pub(crate) async fn transfer_leadership(&self) {
+        self.replica.step(Input::TransferLeadership);
+        self.activity.request_iteration();
+        while self.with_replica(Replica::is_transferring_leadership) && !self.halted.is_raised() {
+            executor::sleep(TICK / 10).await;
+        }
+    }
+
     /// Stops accepting requests, and checkpoints everything that is committed, so that the database
     /// files are complete without the log. The next start replays any commits that are left after
     /// `timeout`.
@@ -314,6 +324,11 @@ impl Shard {
     /// Waits until the shard cannot continue, and returns the reason.
     pub(crate) async fn halted(&self) -> String {
         self.halted.wait().await
+    }
+
+    /// The claim of the other cluster because of which this shard has halted, if any.
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        self.halted.claim()
     }
 
     /// Queues an input for the replica's next iteration.

@@ -1,18 +1,63 @@
-//! Collects the status of shards, from any thread.
+//! A shard's status, and its collection from any thread.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{BusyReason, Error, Status, follows};
+use ringlite_raft::NodeId;
+use ringlite_replica::{BusyReason, Error, Replica, Status, follows};
 
+use super::Shard;
 use super::commands::{ShardCommand, query};
 use super::handles::{ShardHandle, Shards};
+use super::snapshots::Sent;
+use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{MemoryConsumer, MemoryStatus, NodeStatus, ShardStatus};
 use ringlite_runtime::executor;
+use ringlite_runtime::slow_commits::SlowCommits;
+use ringlite_runtime::stages::StageTimes;
 use ringlite_sql::memory::{self, Consumer};
 
 /// How long the other shards may take to adopt a membership change.
 const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
 const ALIGN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Shard {
+    /// The databases at the applied index, ordered by name.
+    pub fn databases(&self) -> Vec<DatabaseEntry> {
+        let sql = self.sql.borrow();
+        let databases = self.with_replica(Replica::databases);
+        let entries = databases.into_iter().filter_map(|database| {
+            Some(DatabaseEntry {
+                page_size: u64::from(sql.page_size(database.id)?.bytes()),
+                page_count: u64::from(database.commit_point.page_count()),
+                id: database.id.0.0,
+                name: database.name,
+            })
+        });
+        entries.collect()
+    }
+
+    /// Publishes the current impairments, so that they match the `status`, which it returns.
+    pub(super) fn published(&self, status: Status) -> Status {
+        (self.handle()).set_impairments(self.with_replica(Replica::impairments));
+        status
+    }
+
+    /// The latency of each stage of this shard's commits.
+    pub fn stages(&self) -> Vec<StageTimes> {
+        self.times.stages()
+    }
+
+    /// The causes of this shard's slowest commits.
+    pub fn slow_commits(&self) -> SlowCommits {
+        self.times.slow_commits()
+    }
+
+    /// The progress of the snapshots that this node is sending.
+    pub(crate) fn snapshots_sent(&self) -> BTreeMap<NodeId, Sent> {
+        self.snapshot_sender.progress()
+    }
+}
 
 impl ShardHandle {
     /// The status without the names of the databases; `None` if the shard is not running.

@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_replica::rows::{RowBatch, Value};
-use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
+use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, Input, Replica};
 
+use super::Shard;
 use super::commands::ShardCommand;
 use super::halt::Halt;
 use super::handles::Shards;
@@ -201,9 +202,10 @@ impl UsersDatabase {
                 self.set(table);
             }
             Err(error) if !self.retries_read.replace(true) => {
-                let effect = match self.shards.users().is_starting() {
-                    true => "this node rejects all clients",
-                    false => "the previous permissions stay in effect on this node",
+                let effect = if self.shards.users().is_starting() {
+                    "this node rejects all clients"
+                } else {
+                    "the previous permissions stay in effect on this node"
                 };
                 error!(
                     "cannot read the users, so {effect} until it can: {error}. If the file stays \
@@ -275,5 +277,17 @@ pub(super) fn read_table<E>(
     match query(HAS_TABLES)?.rows.first().map(Vec::as_slice) {
         Some([Value::Integer(2)]) => query(READ_ALL).map(|rows| Some(Table::from_rows(&rows))),
         _ => Ok(None),
+    }
+}
+
+impl Shard {
+    /// Ends the transactions that have used revoked permissions, so that no writer waits for a lock
+    /// whose holder can no longer use it.
+    pub(super) fn revoke_permissions(&self) {
+        for session in self.sql.borrow().sessions_with_revoked_permissions() {
+            // A queued request could otherwise end this transaction, and begin another.
+            self.step(Input::PermissionsRevoked { session });
+            self.activity.request_iteration();
+        }
     }
 }

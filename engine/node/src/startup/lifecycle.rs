@@ -615,7 +615,9 @@ async fn keep_address(shard: &Shard, address: String) {
     while !introduction.address.is_empty() {
         executor::sleep(interval).await;
         // A spare receives no entries, so its own list may be outdated.
-        let own = shard.own_member().filter(|it| it.role.replicates());
+        let own = shard
+            .with_replica(Replica::own_member)
+            .filter(|it| it.role.replicates());
         if own.is_some_and(|it| it.address != introduction.address) {
             // While both run, each report changes the configuration.
             interval = (2 * interval).min(ADDRESS_CHECK_INTERVAL_MAX);

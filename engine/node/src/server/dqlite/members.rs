@@ -174,7 +174,7 @@ impl ClientConnection {
                 }
             }
             Request::Describe => {
-                let own = self.shard.own_member();
+                let own = self.shard.with_replica(Replica::own_member);
                 Response::Metadata {
                     failure_domain: own.as_ref().map_or(0, |own| own.failure_domain),
                     weight: own.as_ref().map_or(0, |own| own.weight),
@@ -301,9 +301,10 @@ impl ClientConnection {
             settings: Some(self.shard.with_replica(Replica::settings).into()),
             long_work: Some(long_work),
             running_statements,
-            statement_totals: match with_totals {
-                true => shards.report_statement_totals().await,
-                false => Vec::new(),
+            statement_totals: if with_totals {
+                shards.report_statement_totals().await
+            } else {
+                Vec::new()
             },
             users: Some(users.has_any()),
             refusals: Some(users.denials()),

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use ringlite_raft::NodeId;
 use ringlite_replica::{ClusterEvent, Input, Replica};
 
-use crate::shard::TICK;
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
+use crate::shard::{Shard, TICK};
 use ringlite_log::{DataDirectory, Hint};
 use ringlite_peers::Peers;
 use ringlite_runtime::executor;
@@ -17,28 +17,28 @@ use ringlite_runtime::executor;
 /// How long a sole voter waits at its start for the responses of its members.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
-pub(in crate::shard) struct RecoveredMembers {
+impl Shard {
+    /// See [`RecoveredMembers::watch`].
+    pub(crate) async fn watch_recovered_members(&self, directory: DataDirectory) {
+        let recovered = RecoveredMembers {
+            replica: self.replica.clone(),
+            peers: Rc::clone(&self.peers),
+            shards: self.shards.clone(),
+        };
+        recovered.watch(directory).await;
+    }
+}
+
+struct RecoveredMembers {
     replica: ReplicaHandle,
     peers: Rc<Peers>,
     shards: Shards,
 }
 
 impl RecoveredMembers {
-    pub(in crate::shard) fn new(
-        replica: &ReplicaHandle,
-        peers: &Rc<Peers>,
-        shards: &Shards,
-    ) -> Self {
-        Self {
-            replica: replica.clone(),
-            peers: Rc::clone(peers),
-            shards: shards.clone(),
-        }
-    }
-
     /// Keeps the replica informed about recovered members. A sole voter first waits briefly for its
     /// members, since it would otherwise accept writes before it learns of a recovery.
-    pub(in crate::shard) async fn watch(self, directory: DataDirectory) {
+    async fn watch(self, directory: DataDirectory) {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         while self.replica.with(Replica::is_sole_voter)
             && !self.peers.links().iter().all(|link| link.has_dialled())
@@ -72,15 +72,18 @@ impl RecoveredMembers {
         }
         let rejection = self.replica.with(Replica::check_not_superseded).err();
         self.shards.set_superseded(rejection.is_some());
-        let warning = |NodeId(id): &NodeId| match self.peers.identity().is_managed {
-            true => format!(
-                "a recovery has made node {id} a separate cluster: add this member to that one, \
-                 or remove node {id} from this one"
-            ),
-            false => format!(
-                "`ringlite recover` has made node {id} a separate cluster: make sure that clients \
-                 use only one of the two, and remove that node from this one"
-            ),
+        let warning = |NodeId(id): &NodeId| {
+            if self.peers.identity().is_managed {
+                format!(
+                    "a recovery has made node {id} a separate cluster: add this member to that \
+                     one, or remove node {id} from this one"
+                )
+            } else {
+                format!(
+                    "`ringlite recover` has made node {id} a separate cluster: make sure that \
+                     clients use only one of the two, and remove that node from this one"
+                )
+            }
         };
         let warnings = match rejection {
             Some(rejection) => vec![rejection.to_string()],

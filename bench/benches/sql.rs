@@ -8,10 +8,8 @@ use criterion::{Bencher, Criterion, Throughput, criterion_group, criterion_main}
 use ringlite::Value;
 use ringlite::internals::sql::{Sql, Started};
 use ringlite_raft::LogIndex;
-use ringlite_replica::DatabaseId;
-use ringlite_replica::request::{
-    MayWrite, Outcome, Ran, RequestId, SessionId, SessionOptions, Source, StatementId, Work,
-};
+use ringlite_replica::request::{MayWrite, Outcome, Ran};
+use ringlite_types::{DatabaseId, RequestId, SessionId, SessionOptions, Source, StatementId, Work};
 use ringlite_vfs::PageSize;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
-use ringlite_runtime::stages::StageTimes;
+use ringlite_types::statistics::StageTimes;
 
 use crate::directory::RunDirectory;
 use crate::error::MeasureError;

@@ -58,14 +58,13 @@ pub use ringlite_node::startup::NodeError;
 pub use ringlite_protocol::backup_head::BackupHead;
 pub use ringlite_protocol::position::Position;
 pub use ringlite_protocol::read_level::ReadLevel;
-pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
-pub use ringlite_replica::{
-    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Error, ErrorKind, Result, ShardPlace,
-    shard_of,
-};
 pub use ringlite_runtime::tls::{TlsError, TlsFiles};
 pub use ringlite_session::{ChangeStart, InterruptHandle};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
+pub use ringlite_types::{
+    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Column, ColumnKind, Error, ErrorKind,
+    Result, RowBatch, ShardPlace, Value, shard_of,
+};
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 
@@ -98,15 +97,16 @@ pub mod wire {
 
 /// Types that describe a cluster, as found in a node's status and in errors.
 pub mod replica {
-    pub use ringlite_replica::{MemberStatus, NodeAddress, Status};
+    pub use ringlite_replica::{MemberStatus, Status};
+    pub use ringlite_types::NodeAddress;
 
     /// Cluster members.
     pub mod member {
-        pub use ringlite_replica::member::Member;
+        pub use ringlite_entries::Member;
     }
 
     /// Results of statements.
     pub mod request {
-        pub use ringlite_replica::request::Executed;
+        pub use ringlite_types::Executed;
     }
 }

@@ -1,8 +1,8 @@
 //! The configuration of a Raft node: its id, timeouts and limits.
 
 use crate::entry::{Entry, PAYLOAD_BYTES_MAX, TermRun};
-use crate::membership::{Configuration, ConfigurationError, FormatLevel, MemberRole};
-use crate::types::{EntryId, LogIndex, NodeId, Term};
+use crate::membership::{Configuration, ConfigurationError};
+use crate::{EntryId, FormatLevel, LogIndex, MemberRole, NodeId, Term};
 
 /// The settings of one replica. They do not change while it runs.
 ///

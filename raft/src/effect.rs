@@ -5,7 +5,8 @@ use crate::entry::Entry;
 use crate::membership::Configuration;
 use crate::message::Message;
 use crate::status::Role;
-use crate::types::{EntryId, IoId, LogIndex, NodeId, ReadId, Term};
+use crate::types::{IoId, ReadId};
+use crate::{EntryId, LogIndex, NodeId, Term};
 
 /// An external event.
 #[derive(Clone, Debug, PartialEq, Eq)]

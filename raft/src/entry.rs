@@ -1,7 +1,8 @@
 //! Log entries and their kinds.
 
-use crate::types::{EntryId, LogIndex, Term};
 use bytes::Bytes;
+
+use crate::{EntryId, LogIndex, Term};
 
 /// The maximum payload of one entry, in bytes. A larger transaction is split into several entries.
 ///

@@ -1,7 +1,7 @@
 //! The reasons for which Raft rejects a request. A rejected request changes nothing.
 
 use crate::membership::ConfigurationError;
-use crate::types::{LogIndex, NodeId, Term};
+use crate::{LogIndex, NodeId, Term};
 
 /// This replica is not the leader, so nothing was proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

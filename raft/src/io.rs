@@ -3,11 +3,13 @@
 //! Hard states and appends share one sequence, so that a vote and an append are never reordered
 //! (openraft, "io ordering").
 
+use std::collections::VecDeque;
+
+use crate::LogIndex;
 use crate::config::HardState;
 use crate::effect::Effect;
 use crate::entry::Entry;
-use crate::types::{IoId, LogIndex};
-use std::collections::VecDeque;
+use crate::types::IoId;
 
 /// An append stops merging further entries once it has this many bytes. Each completion shows that
 /// the disk is not stalled, so no single append may take long.
@@ -237,10 +239,11 @@ impl Io {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::entry::EntryKind;
-    use crate::types::Term;
     use bytes::Bytes;
+
+    use super::*;
+    use crate::Term;
+    use crate::entry::EntryKind;
 
     fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
         indexes

@@ -18,12 +18,13 @@
 //!         }
 //!     }
 //! }
-//! # Ok::<(), ringlite_raft::ConfigError>(())
+//! # Ok::<(), crate::ConfigError>(())
 //! ```
 //!
 //! # Parts
 //! - the protocol: [`Raft`], [`Config`], [`Input`], [`Effect`], [`Status`];
 //! - cluster membership: [`Configuration`], [`MembershipChange`];
+//! - before a cluster has a log: [`formation`];
 //! - between peers: [`Message`] and its frames ([`encode`], [`frame_body_len`], [`decode`]);
 //! - on disk: records ([`encode_record`], [`decode_record`]) and crash recovery ([`scan_segment`],
 //!   [`recover`]).
@@ -36,37 +37,20 @@
 
 #![forbid(unsafe_code)]
 
-/// Whether a deliberate bug is enabled. Always false, except in builds for mutation tests.
-#[cfg(not(feature = "mutations"))]
-#[doc(hidden)]
-#[macro_export]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-#[doc(hidden)]
-#[macro_export]
-macro_rules! mutation {
-    ($name:ident) => {
-        $crate::mutation::is_on(stringify!($name))
-    };
-}
+#[macro_use(mutation)]
+extern crate ringlite_ids;
 
 mod config;
 mod effect;
 mod entry;
 mod error;
+pub mod formation;
 #[cfg(test)]
 mod hex;
 mod io;
 mod log;
 mod membership;
 mod message;
-#[cfg(feature = "mutations")]
-#[doc(hidden)]
-pub mod mutation;
 mod progress;
 mod quorum;
 mod raft;
@@ -82,8 +66,7 @@ pub use effect::{Effect, Input, SnapshotResult, TransferOutcome};
 pub use entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX, TermRun};
 pub use error::{ChangeError, InstallError, NotLeader, ProposeError, TransferError, Unfit};
 pub use membership::{
-    CONTEXT_BYTES_MAX, Configuration, ConfigurationError, FormatLevel, MEMBERS_MAX, Member,
-    MemberRole, MembershipChange,
+    CONTEXT_BYTES_MAX, Configuration, ConfigurationError, MEMBERS_MAX, Member, MembershipChange,
 };
 pub use message::codec::{
     DecodeError, FRAME_BODY_BYTES_MAX, FRAME_HEADER_BYTES, FRAME_VERSION, decode, encode,
@@ -101,5 +84,8 @@ pub use recovery::{
     Cut, Damage, DurableMark, Evidence, Fault, RecordPosition, RecoveredLog, RecoveryError,
     SegmentScan, recover, scan_segment,
 };
+#[doc(hidden)]
+pub use ringlite_ids::mutation;
+pub use ringlite_ids::{EntryId, FormatLevel, LogIndex, MemberRole, NodeId, Term};
 pub use status::{Membership, PeerStatus, Role, Status};
-pub use types::{EntryId, IoId, LogIndex, NodeId, ReadId, Term};
+pub use types::{IoId, ReadId};

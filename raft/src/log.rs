@@ -3,14 +3,16 @@
 mod configurations;
 mod runs;
 
+use std::collections::VecDeque;
+
+use configurations::Configurations;
+use runs::TermRuns;
+
 use crate::config::{ConfigError, RestoredLog};
 use crate::entry::{Entry, EntryKind};
 use crate::membership::Configuration;
 use crate::message::Conflict;
-use crate::types::{EntryId, LogIndex, Term};
-use configurations::Configurations;
-use runs::TermRuns;
-use std::collections::VecDeque;
+use crate::{EntryId, LogIndex, Term};
 
 /// The approximate overhead of an entry in memory and in a message, in bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;

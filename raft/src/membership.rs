@@ -3,8 +3,9 @@
 //! A configuration is a log entry, and takes effect on a node as soon as it is in that node's log,
 //! committed or not (thesis, 4.1). Each one is complete, and does not depend on earlier ones.
 
-use crate::types::NodeId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use crate::{FormatLevel, MemberRole, NodeId};
 
 /// The maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = 64;
@@ -22,76 +23,6 @@ const MEMBER_BYTES: usize = 12;
 /// The settings are encoded as a spare with this id, which no node has. Older versions can then
 /// still read the configuration, and report its format level instead of corruption.
 const SETTINGS_ID: NodeId = NodeId(0);
-
-/// The set of features that nodes may use in the log and in messages. Each level extends the
-/// previous one.
-///
-/// A cluster is at one level, which is stored in its configuration, and only rises. A node accepts
-/// no configuration above its own level, and so never meets an entry that it cannot read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FormatLevel(pub u16);
-
-impl FormatLevel {
-    /// The highest level that this version supports. `docs/FORMAT.md` describes each level.
-    pub const NEWEST: FormatLevel = FormatLevel(11);
-    /// The lowest level at which this version serves clients, and that its peers must support. The
-    /// levels below occur only in stored data.
-    pub const OLDEST_SERVED: FormatLevel = FormatLevel(10);
-    /// The first level at which a configuration may have [settings](Configuration::settings).
-    pub const SETTINGS: FormatLevel = FormatLevel(4);
-    /// The first level at which the log may have compressed records.
-    pub const COMPRESSION: FormatLevel = FormatLevel(5);
-    /// The first level at which the log records the ids of writes.
-    pub const WRITE_IDS: FormatLevel = FormatLevel(6);
-    /// The level at which the log has a digest of each database's content.
-    pub const CONTENT_DIGESTS: FormatLevel = FormatLevel(10);
-    /// The first level at which each database stores its own idempotency keys.
-    pub const KEY_TABLES: FormatLevel = FormatLevel(11);
-}
-
-impl std::fmt::Display for FormatLevel {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(formatter)
-    }
-}
-
-/// The role of a member.
-#[repr(u8)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum MemberRole {
-    /// Stores the log, votes, may become the leader, and counts towards a quorum.
-    Voter = 1,
-    /// Only stores the log, so that it can become a voter immediately.
-    Standby = 2,
-    /// Only receives heartbeats, so that it knows the leader.
-    Spare = 3,
-}
-
-impl MemberRole {
-    /// Whether a member in this role receives the log.
-    pub const fn replicates(self) -> bool {
-        matches!(self, MemberRole::Voter | MemberRole::Standby)
-    }
-
-    const fn from_byte(byte: u8) -> Option<MemberRole> {
-        match byte {
-            1 => Some(MemberRole::Voter),
-            2 => Some(MemberRole::Standby),
-            3 => Some(MemberRole::Spare),
-            _ => None,
-        }
-    }
-}
-
-impl std::fmt::Display for MemberRole {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(match self {
-            MemberRole::Voter => "voter",
-            MemberRole::Standby => "standby",
-            MemberRole::Spare => "spare",
-        })
-    }
-}
 
 /// One node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

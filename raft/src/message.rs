@@ -4,9 +4,10 @@
 
 pub(crate) mod codec;
 
-use crate::entry::Entry;
-use crate::types::{EntryId, LogIndex, Term};
 use bytes::Bytes;
+
+use crate::entry::Entry;
+use crate::{EntryId, LogIndex, Term};
 
 /// One message between two nodes of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]

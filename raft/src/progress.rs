@@ -1,9 +1,9 @@
 //! A leader's replication progress for one peer, including the appends in flight.
 
-use crate::entry::Entry;
-use crate::membership::MemberRole;
-use crate::types::LogIndex;
 use std::collections::VecDeque;
+
+use crate::entry::Entry;
+use crate::{LogIndex, MemberRole};
 
 /// How a leader sends the log to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -19,6 +19,14 @@ mod replication;
 mod snapshots;
 mod transfer;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use election::Timers;
+use follower_reads::FollowerReads;
+use lease::Lease;
+use transfer::Transfer;
+
 use crate::config::{Config, ConfigError, HardState, RestoredLog};
 use crate::effect::{Effect, Input};
 use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
@@ -30,13 +38,8 @@ use crate::progress::Progress;
 use crate::random::SplitMix64;
 use crate::reads::{Reader, Reads};
 use crate::status::{Role, Status};
-use crate::types::{EntryId, IoId, LogIndex, NodeId, Term};
-use bytes::Bytes;
-use election::Timers;
-use follower_reads::FollowerReads;
-use lease::Lease;
-use std::collections::{BTreeMap, BTreeSet};
-use transfer::Transfer;
+use crate::types::IoId;
+use crate::{EntryId, LogIndex, NodeId, Term};
 
 /// One replica of one shard: Raft (Ongaro and Ousterhout 2014) with pre-vote, check-quorum,
 /// pipelined replication, reads without log entries, membership changes, leadership transfer,

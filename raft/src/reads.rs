@@ -4,8 +4,10 @@
 //! a round number (etcd #20418 reused one for a retry and served stale data). A follower's response
 //! to a round proves that it still followed this leader after that round's reads had arrived.
 
-use crate::types::{LogIndex, NodeId, ReadId};
 use std::collections::VecDeque;
+
+use crate::types::ReadId;
+use crate::{LogIndex, NodeId};
 
 /// The requester of a read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,11 @@
 //! A record of version 3 may store its payload as an LZ4 block. The record's length and the payload
 //! checksum refer to the stored bytes, so recovery classifies it without decompressing it.
 
-use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
-use crate::types::{LogIndex, Term};
 use std::borrow::Cow;
 use std::ops::Range;
+
+use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
+use crate::{LogIndex, Term};
 
 /// Records start at multiples of this, in bytes: the unit of direct IO.
 pub const RECORD_ALIGN: usize = 4096;

@@ -32,11 +32,11 @@ mod verdict;
 
 pub use error::{Evidence, Fault, RecoveryError};
 pub use scan::{Damage, SegmentScan, scan_segment};
+use verdict::{End, Verdict};
 
 use crate::entry::{EntryKind, TermRun};
 use crate::record::{RecordHeader, RecordPlace};
-use crate::types::{EntryId, LogIndex, Term};
-use verdict::{End, Verdict};
+use crate::{EntryId, LogIndex, Term};
 
 /// The hard state's record that the log was durable up to `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

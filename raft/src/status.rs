@@ -1,9 +1,9 @@
 //! The status that a Raft node reports.
 
-use crate::membership::MemberRole;
-use crate::progress::Mode;
-use crate::types::{EntryId, LogIndex, NodeId, Term};
 use std::fmt;
+
+use crate::progress::Mode;
+use crate::{EntryId, LogIndex, MemberRole, NodeId, Term};
 
 /// The role of a replica in its current term (Raft paper, 5.1; pre-candidate: thesis, 9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -75,7 +75,6 @@ pub fn work() {
     #[cfg(feature = "mutations")]
     if let Ok(name) = std::env::var(MUTATION) {
         ringlite_raft::mutation::switch_on(&name);
-        ringlite_vfs::mutation::switch_on(&name);
     }
     let begun = AtomicU64::new(0);
     thread::scope(|scope| {

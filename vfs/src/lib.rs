@@ -56,19 +56,8 @@
 //! The formats are those of the SQLite documents "WAL-mode File Format" (`walformat.html`) and
 //! "Database File Format" (`fileformat2.html`).
 
-/// Whether a deliberate bug is enabled. Always false, except in builds for mutation tests.
-#[cfg(not(feature = "mutations"))]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-macro_rules! mutation {
-    ($name:ident) => {
-        crate::mutation::is_on(stringify!($name))
-    };
-}
+#[macro_use(mutation)]
+extern crate ringlite_ids;
 
 mod activity;
 mod apply;
@@ -101,9 +90,6 @@ mod large;
 mod locks;
 mod main_file;
 mod main_handle;
-#[cfg(feature = "mutations")]
-#[doc(hidden)]
-pub mod mutation;
 mod open_files;
 mod options;
 mod page;

@@ -6,7 +6,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use ringlite::{Client, Database, Node, ReadLevel, Row, Statements as _, Value};
-use ringlite_runtime::stages::StageTimes;
+use ringlite_types::statistics::StageTimes;
 use rustix::process::Signal;
 
 use crate::error::MeasureError;

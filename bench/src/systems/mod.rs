@@ -20,8 +20,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringlite_runtime::stages::StageTimes;
+pub(crate) use etcd::Etcd;
+pub(crate) use external::{ExternalLoads, LOADS_PROGRAM};
+pub(crate) use linked::LinkedCluster;
+pub(crate) use remote::{Remote, Replicated};
+use ringlite_types::statistics::StageTimes;
+pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
 use rustix::process::Signal;
+pub(crate) use secured::CERTIFICATES;
+pub(crate) use served::SERVE;
+pub(crate) use server::Server;
+pub(crate) use sqlite::build_file;
 
 use self::dqlite_wire::Connection;
 use crate::error::{LoadError, MeasureError};
@@ -30,16 +39,6 @@ use crate::network::Network;
 use crate::outcome::Outcome;
 use crate::process;
 use crate::workload::Workload;
-
-pub(crate) use etcd::Etcd;
-pub(crate) use external::{ExternalLoads, LOADS_PROGRAM};
-pub(crate) use linked::LinkedCluster;
-pub(crate) use remote::{Remote, Replicated};
-pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
-pub(crate) use secured::CERTIFICATES;
-pub(crate) use served::SERVE;
-pub(crate) use server::Server;
-pub(crate) use sqlite::build_file;
 
 /// A system that runs.
 pub(crate) trait System {

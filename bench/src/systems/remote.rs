@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ringlite::ClientOptions;
-use ringlite_runtime::stages::StageTimes;
+use ringlite_types::statistics::StageTimes;
 use rustix::process::Signal;
 use smol::Timer;
 

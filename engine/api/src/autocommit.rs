@@ -1,7 +1,6 @@
 //! The methods of [`Statements`] on a [`Database`], where each statement is its own transaction.
 
-use ringlite_replica::Result;
-use ringlite_replica::request::Executed;
+use ringlite_types::{Executed, Result};
 use serde::de::DeserializeOwned;
 
 use crate::database::Database;

@@ -1,7 +1,7 @@
 //! Transactions as closures: [`Database::write`] and [`Database::read`].
 
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 use crate::database::Database;
 use crate::tx::Tx;

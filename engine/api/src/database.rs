@@ -8,9 +8,8 @@ use futures_lite::future::block_on;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::Result;
-use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{InterruptHandle, Mode, Session};
+use ringlite_types::{Executed, Reply, Result, Work};
 
 use crate::on_thread::on_thread;
 use crate::params::Params;

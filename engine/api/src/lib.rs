@@ -28,7 +28,7 @@ pub use params::placeholders::assert_as_sqlite;
 pub use params::to_value::ToValue;
 pub use params::{Given, Params};
 #[doc(hidden)]
-pub use ringlite_replica::rows::Value;
+pub use ringlite_types::Value;
 pub use row_as::from_sql;
 pub use rows::{ColumnIndex, Row, Rows};
 #[cfg(feature = "fuzzing")]

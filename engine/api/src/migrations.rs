@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::{Error, Result};
+use ringlite_types::{Error, Result};
 use rusqlite::ffi;
 
 use crate::on_thread::on_thread;

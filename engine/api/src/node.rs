@@ -14,11 +14,12 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
 use ringlite_protocol::DatabaseEntry;
-#[cfg(doc)]
-use ringlite_replica::Error;
-use ringlite_replica::{NodeAddress, Result, Status};
-use ringlite_runtime::stages::StageTimes;
+use ringlite_replica::Status;
 use ringlite_session::Router;
+#[cfg(doc)]
+use ringlite_types::Error;
+use ringlite_types::statistics::StageTimes;
+use ringlite_types::{NodeAddress, Result};
 
 pub use self::builder::NodeBuilder;
 use crate::database::Database;

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 /// A thread could not be started. The call had no effect.
 #[derive(Debug, thiserror::Error)]

@@ -1,9 +1,8 @@
 //! A transaction that spans several calls and awaits.
 
 use futures_lite::future::block_on;
-use ringlite_replica::Result;
-use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{Connection, InterruptHandle, Mode, Transaction};
+use ringlite_types::{Executed, Reply, Result, Work};
 use serde::de::DeserializeOwned;
 
 use crate::database::Database;

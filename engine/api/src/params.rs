@@ -5,8 +5,8 @@ pub(super) mod to_value;
 
 use std::cmp::Ordering;
 
-use ringlite_replica::{Error, Result, rows::Value};
 use ringlite_syntax::script::Script;
+use ringlite_types::{Error, Result, Value};
 use rusqlite::types::{ToSql, ToSqlOutput};
 
 /// The parameters of one statement: `()`, a tuple, an array, a slice of [`ToSql`],

@@ -8,11 +8,13 @@ mod retries;
 
 use std::any::type_name;
 
-use ringlite_replica::{Error, rows::Value};
+use ringlite_types::{Error, Value};
 use rusqlite::types::FromSql;
 use serde::de::value::SeqDeserializer;
-use serde::de::{Deserialize, Error as _, Unexpected, Visitor};
-use serde::de::{DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, SeqAccess};
+use serde::de::{
+    Deserialize, DeserializeSeed, Deserializer, Error as _, IntoDeserializer, MapAccess, SeqAccess,
+    Unexpected, Visitor,
+};
 use serde::forward_to_deserialize_any;
 
 use super::rows::Row;

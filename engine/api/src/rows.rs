@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{
-    Error, Result,
-    request::Reply,
-    rows::{Column, RowBatch, Value},
-};
+use ringlite_types::{Column, Error, Reply, Result, RowBatch, Value};
 
 /// The complete result of a query, held in memory.
 ///

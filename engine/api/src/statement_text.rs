@@ -1,8 +1,8 @@
 //! Classifying a statement from its text, without compiling it.
 
-use ringlite_replica::{Error, Result};
 use ringlite_syntax::script::Script;
 use ringlite_syntax::tokens::tokens;
+use ringlite_types::{Error, Result};
 
 use super::params::placeholders::names;
 

@@ -1,6 +1,6 @@
 //! The methods that databases and transactions share.
 
-use ringlite_replica::{Result, request::Executed};
+use ringlite_types::{Executed, Result};
 use serde::de::DeserializeOwned;
 
 use super::params::Params;

@@ -3,13 +3,11 @@
 use std::fmt;
 
 use futures_lite::future::block_on;
-use ringlite_replica::request::{Executed, Reply, Source, Work};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, Result};
 use ringlite_session::{Connection, Mode};
 use ringlite_sql::direct::{Direct, DirectRows};
 use ringlite_sql::{ExpectedParameters, managed_transaction_error};
 use ringlite_syntax::statement_text::ends_transaction;
+use ringlite_types::{Error, Executed, Reply, Result, Source, Value, Work};
 
 use crate::params::{Given, Params};
 use crate::rows::{Row, Rows};

@@ -156,7 +156,7 @@ impl Archive {
             let (name, rest) = object.key.split_once('/')?;
             let (start, file) = rest.split_once('/')?;
             FileName::parse(file)?;
-            let shard = ringlite_replica::shard_of(name, self.manifests[0].shards);
+            let shard = ringlite_types::shard_of(name, self.manifests[0].shards);
             let manifest = self.manifests.iter().find(|it| it.shard == shard)?;
             let is_older = *start < *manifest.created.compact();
             let directory = format!("{}/{name}/{start}", layout::DATABASES);
@@ -200,7 +200,7 @@ impl Archive {
 
     /// The timeline of a database at a moment, and the restorable moment for that.
     fn find(&self, database: &str, at: Option<&At>) -> Result<(&Manifest, &Timeline, Moment)> {
-        let shard = ringlite_replica::shard_of(database, self.manifests[0].shards);
+        let shard = ringlite_types::shard_of(database, self.manifests[0].shards);
         if let Some(problem) = self.unreadable.get(&shard) {
             return Err(Error::NotRestorable(problem.clone()));
         }

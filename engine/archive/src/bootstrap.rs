@@ -80,7 +80,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     }
     let archive = Archive::open(&source.parse::<Location>()?, backup.key_file.as_deref())?;
     let databases = archive.databases(at.as_ref())?;
-    let users_shard = ringlite_replica::shard_of(USERS_DATABASE, archive.manifests[0].shards);
+    let users_shard = ringlite_types::shard_of(USERS_DATABASE, archive.manifests[0].shards);
     if let Some(problem) = archive.unreadable.get(&users_shard) {
         return Err(problem.as_str().into());
     }

@@ -160,7 +160,7 @@ impl Manifest {
         let moments = objects.iter().filter_map(|object| {
             let (database, rest) = object.key.split_once('/')?;
             let file = FileName::parse(rest.split_once('/')?.1)?;
-            (ringlite_replica::shard_of(database, shards) == shard).then_some(file.to)
+            (ringlite_types::shard_of(database, shards) == shard).then_some(file.to)
         });
         Ok(moments.max().unwrap_or_default())
     }

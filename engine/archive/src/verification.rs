@@ -166,7 +166,7 @@ impl Archive {
         let Some((manifest, timeline)) = self.timeline(&damaged.database, damaged.start) else {
             return Ok(());
         };
-        let shard = ringlite_replica::shard_of(&timeline.database, manifest.shards);
+        let shard = ringlite_types::shard_of(&timeline.database, manifest.shards);
         let key = layout::manifest(shard);
         if self.store.location().is_directory() {
             let path = self.store.describe(&key);

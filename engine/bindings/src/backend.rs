@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ringlite::internals::BorrowedTransaction;
 use ringlite::{Database, Position, ReadLevel, Result, RowBatch, Value};
-use ringlite_replica::request::{Reply, RowLimit, SessionOptions, Source, Work};
 use ringlite_session::{Mode, NetworkSession, RESULT_BYTES_MAX, Shortcut};
+use ringlite_types::{Reply, RowLimit, SessionOptions, Source, Work};
 
 use crate::{Node, Waiting};
 

@@ -12,10 +12,10 @@ use ringlite::internals::BorrowedTransaction;
 use ringlite::rusqlite::ffi;
 use ringlite::{Position, ReadLevel, Rows, Value};
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::request::{Executed, SessionOptions, Work};
 use ringlite_session::NetworkSession;
 use ringlite_syntax::statement_text::{first_keyword, may_leave_transaction_open};
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Executed, SessionOptions, Work};
 
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};

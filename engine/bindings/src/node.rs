@@ -6,10 +6,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use ringlite::{Client, ClientError, Database};
+use ringlite_node::replica_status;
 use ringlite_protocol::Role;
 use ringlite_protocol::status::NodeStatus;
-use ringlite_replica::BusyReason;
-use ringlite_replica::request::Account;
+use ringlite_types::{Account, BusyReason};
 use serde_json::json;
 
 use crate::process::{OfProcess, claim_process};
@@ -76,7 +76,7 @@ impl Node {
                     functions: shards.functions().signatures(),
                     backup: shards.backup(Account::NODE),
                     warnings: shards.warnings(),
-                    ..NodeStatus::of_replicas(&replicas)
+                    ..replica_status::node_status(&replicas)
                 };
                 Ok(json!(status).to_string())
             }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ringlite_replica::rows::Value;
-use ringlite_replica::varint::{put_number, take_number};
+use ringlite_types::Value;
+use ringlite_types::varint::{put_number, take_number};
 use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_64;
 

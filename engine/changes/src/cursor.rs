@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ringlite_replica::DatabaseId;
+use ringlite_types::DatabaseId;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A position in a database's change stream, which is valid on every node. Store it as text.

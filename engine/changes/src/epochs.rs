@@ -6,15 +6,16 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ringlite_replica::{Result, rows::Value};
+use ringlite_runtime::boot_clock;
+use ringlite_types::{Result, Value};
 use serde::{Deserialize, Serialize};
 
 use super::ChangeCursor;
 use super::tables::{Queries, malformed};
-use ringlite_runtime::boot_clock;
 
 /// The ids of epochs in the reserved table. Each is the start of this range plus the epoch's first
 /// batch.

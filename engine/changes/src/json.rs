@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use data_encoding::BASE64;
 use futures_lite::future::block_on;
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 use super::{Change, ChangeBatch, ChangedRow, ChangedTable};
 

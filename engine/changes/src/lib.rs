@@ -20,8 +20,8 @@ pub mod tables;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use ringlite_replica::rows::Value;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::Value;
 
 pub use self::cursor::{ChangeCursor, InvalidCursor};
 pub use self::json::put_value;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use ringlite_replica::{Error, Result, rows::Value};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{all_tokens, is_blank, is_one_of, tokens, unquoted};
+use ringlite_types::{Error, Result, Value};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use ringlite_log::forced_recovery::ForcedRecovery;
 use ringlite_log::predecessors;
-use ringlite_replica::ShardPlace;
+use ringlite_types::ShardPlace;
 use ringlite_users::USERS_DATABASE;
 
 use super::{FatalError, tell};

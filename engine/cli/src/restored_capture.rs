@@ -3,7 +3,7 @@
 use ringlite_changes::TABLE;
 use ringlite_changes::configuration::Configuration;
 use ringlite_client::{ClientError, SourceFile};
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 use tempfile::TempPath;
 
 use super::Nodes;

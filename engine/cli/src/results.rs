@@ -10,8 +10,8 @@ use std::io::{self, Write};
 
 use comfy_table::{Cell, CellAlignment, Table};
 use data_encoding::HEXLOWER;
-use ringlite_replica::rows::{Column, RowBatch, Value};
 use ringlite_syntax::literal::{quoted, real_literal, text_literal};
+use ringlite_types::{Column, RowBatch, Value};
 
 use super::output::{Format, new_table, terminal_columns, visible};
 

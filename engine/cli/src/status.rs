@@ -9,7 +9,7 @@ use ringlite_protocol::status::{
     BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
 use ringlite_runtime::printable::shorten;
-use ringlite_statistics::{RunningStatement, StatementTotal};
+use ringlite_types::statistics::{RunningStatement, StatementTotal};
 use serde_json::{Value, json};
 
 use super::output::{Format, print_json, print_table};

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use ringlite_api::{Database, Node, Statements as _};
 use ringlite_client::{Client, ClientError};
-use ringlite_replica::{Error, request::SessionOptions, rows::Value};
 use ringlite_runtime::typed_input::read_text;
+use ringlite_types::{Error, SessionOptions, Value};
 use ringlite_users::{
     ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,
 };
@@ -628,7 +628,7 @@ pub(super) fn apply_admin_reset(node: &Node, directory: &Path) {
     }
 }
 
-fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_replica::Result<()> {
+fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_types::Result<()> {
     let add = "INSERT INTO users (name, password) VALUES (?, ?)
                ON CONFLICT (name) DO UPDATE SET password = excluded.password;";
     let grant = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, '', ?);";

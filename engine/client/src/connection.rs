@@ -1,19 +1,19 @@
 //! A TCP connection that sends and receives whole messages.
 
-use std::{
-    io::{self, Read, Write},
-    time::{Duration, Instant},
-};
+use std::io::{self, Read, Write};
+use std::time::{Duration, Instant};
 
-use ringlite_replica::{request::TransactionState, rows::Value};
-
-use super::{error::ClientError, success, typed_error::TypedFailure};
 use ringlite_protocol::{
     Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
     Principal, Request, Response, Trailer, WireError, is_text_with_nul, transaction_state_of,
 };
 use ringlite_runtime::tls::{BlockingStream, Tls};
 use ringlite_runtime::transport::{Transport, set_timeout};
+use ringlite_types::{TransactionState, Value};
+
+use super::error::ClientError;
+use super::success;
+use super::typed_error::TypedFailure;
 
 /// The initial size of the receive buffer, which is enough for most responses.
 const RECEIVE_BYTES_MIN: usize = 16 << 10;

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use ringlite_raft::LogIndex;
-
-use super::source_file::SourceFile;
-use super::{Client, ClientError};
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::{DatabaseEntry, Request, Response};
 use ringlite_runtime::whole_file::WholeFile;
+use ringlite_types::LogIndex;
+
+use super::source_file::SourceFile;
+use super::{Client, ClientError};
 
 /// The chunk size of a restore: large enough for throughput, and small enough that another client's
 /// commit does not wait long for one.

@@ -4,12 +4,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::request::Reply;
-use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_protocol::Response;
+use ringlite_types::{Reply, RowBatch, Value};
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, ClientOptions};
-use ringlite_protocol::Response;
 
 /// The interval between liveness probes of a silent server, and the timeout of each. It is longer
 /// than any stall of the server's event loop.

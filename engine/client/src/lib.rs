@@ -23,20 +23,13 @@ mod sessions;
 mod source_file;
 mod typed_error;
 
-use std::{ops::ControlFlow, time::Instant};
+use std::ops::ControlFlow;
+use std::time::Instant;
 
 use connection::Connection;
 pub use error::{ClientError, TriedAddress};
 pub use interruption::QueryEnd;
 pub use options::ClientOptions;
-pub use ringlite_replica::request::Executed;
-use ringlite_replica::{
-    request::{TransactionState, WriteTag},
-    rows::{RowBatch, Value},
-};
-pub use source_file::SourceFile;
-use typed_error::TypedFailure;
-
 use ringlite_protocol::{
     ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
     OPEN_TRANSACTION_STATE, Request, Response, ServerEntry, SessionRequest, VFS_NAME, WireError,
@@ -44,6 +37,10 @@ use ringlite_protocol::{
 use ringlite_runtime::deadline;
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_runtime::transport::Transport;
+pub use ringlite_types::Executed;
+use ringlite_types::{RowBatch, TransactionState, Value, WriteTag};
+pub use source_file::SourceFile;
+use typed_error::TypedFailure;
 
 /// The id of a connection's only database.
 const DATABASE_ID: u32 = 0;

@@ -1,11 +1,11 @@
 //! Reads at a consistency level, and the positions that they can wait for.
 
-use ringlite_replica::rows::RowBatch;
-
-use super::{Client, ClientError};
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::{OPEN_EXTENDED, Request};
+use ringlite_types::RowBatch;
+
+use super::{Client, ClientError};
 
 impl Client {
     /// Runs one read-only statement in `database` at the given consistency level, and collects its

@@ -1,14 +1,13 @@
 //! Client methods for the session layer.
 
-use ringlite_raft::{LogIndex, Term};
-use ringlite_replica::request::{
-    Reply, RowLimit, SessionOptions, SessionReport, Source, TransactionState, Work, WriteTag,
+use ringlite_protocol::{OPEN_EXISTING, Request, Response, SessionRequest, Trailer, flags_of};
+use ringlite_types::{
+    LogIndex, LogPosition, Reply, RowLimit, SessionOptions, SessionReport, Source, Term,
+    TransactionState, Work, WriteTag,
 };
-use ringlite_replica::writes::LogPosition;
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, QueryEnd};
-use ringlite_protocol::{OPEN_EXISTING, Request, Response, SessionRequest, Trailer, flags_of};
 
 #[doc(hidden)]
 impl Client {

@@ -1,10 +1,10 @@
 //! Converts a [`ClientError`] to the server's original [`Error`].
 
-use ringlite_replica::Error;
+use ringlite_protocol::FailureCode;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 use super::{Client, ClientError};
-use ringlite_protocol::FailureCode;
 
 /// A typed FAILURE. The client keeps the last one, because [`ClientError::Failure`] has no field
 /// for the error.

@@ -7,15 +7,15 @@ mod operations;
 mod tests;
 
 use bytes::Bytes;
+pub use fields::{DeltaError, require, take_bytes, take_number};
+use operations::{Dictionary, put_page, take_page};
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
+use ringlite_types::varint::put_number;
 use ringlite_vfs::{Page, PageNumber, PageSize, Patch};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::DatabaseId;
 use crate::payload::{self, DatabaseChange, DigestStep, PageChange, Section};
-use crate::varint::put_number;
-pub use fields::{DeltaError, require, take_bytes, take_number};
-use operations::{Dictionary, put_page, take_page};
 
 /// An entry with more bytes of pages has no delta, which bounds the work of one step.
 pub const PAGE_BYTES_MAX: usize = 2 << 20;

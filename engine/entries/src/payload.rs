@@ -7,9 +7,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringlite_raft::{EntryKind, LogIndex};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize, Patch};
-
-use crate::DatabaseId;
 
 /// The default size at which a payload is closed and the next part starts. A part can exceed it by
 /// one page. It bounds the size of an entry, and of a message between nodes.

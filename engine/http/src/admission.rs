@@ -10,19 +10,17 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_node::server::logins::Login;
 use ringlite_protocol::Principal;
-use ringlite_replica::Error;
-use ringlite_replica::request::{Account, WriteTag};
 use ringlite_runtime::tls::{Stream, Subject, host_of};
+use ringlite_types::{Account, Error, WriteTag};
 use ringlite_users::Refused;
 
 #[cfg(feature = "console")]
 use super::console;
 use super::parameters::Parameters;
 use super::queries::IDEMPOTENCY_KEY;
-use super::relay;
 use super::requests::RequestContext;
 use super::responses::{Response, plain};
-use super::{Http, hrana, origins, routes};
+use super::{Http, hrana, origins, relay, routes};
 
 // A name that is given as a string is validated at each lookup.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static(relay::FORWARDED);

@@ -8,8 +8,8 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderValue};
-use ringlite_replica::{Error, Result};
 use ringlite_session::BackupStream;
+use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 
 use super::dumps::{self, Conversion, Format};

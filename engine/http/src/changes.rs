@@ -15,9 +15,9 @@ use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use ringlite_changes::{ChangeBatch, ChangeCursor};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker};
+use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 use serde_json::json;
 

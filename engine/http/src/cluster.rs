@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use ringlite_protocol::status::{MemberStatus, ShardStatus};
 use ringlite_replica::Status;
-use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
+use ringlite_types::Account;
 use serde_json::{Value, json};
 
 use super::parameters::Parameters;

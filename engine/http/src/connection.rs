@@ -18,9 +18,9 @@ use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode, Version};
-use ringlite_replica::Error;
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{self, Charge, Exhausted};
+use ringlite_types::Error;
 
 use super::admission::{self, Caller, FORWARDED, Password, WRITE_TAG};
 use super::client_socket::ClientSocket;

@@ -9,9 +9,9 @@ use hyper::{Method, StatusCode};
 use ringlite_client::{Client, ClientError};
 use ringlite_protocol::Principal;
 use ringlite_protocol::status::{MemberStatus, NodeStatus};
-use ringlite_replica::Result;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_runtime::executor;
+use ringlite_types::Result;
 use ringlite_users::{ANYBODY, Permissions};
 use serde_json::{Value, json};
 

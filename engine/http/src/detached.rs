@@ -11,8 +11,8 @@ use futures_lite::future::yield_now;
 use futures_lite::{FutureExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Bytes, Frame};
-use ringlite_replica::Error;
 use ringlite_runtime::executor;
+use ringlite_types::Error;
 
 use super::placement::{self, Arrival, Executor};
 use super::relay::Forwardable;

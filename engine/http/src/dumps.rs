@@ -12,10 +12,10 @@ use flume::{Receiver, Sender};
 use futures_lite::future::block_on;
 use hyper::body::Bytes;
 use ringlite_node::startup::NodeHandle;
-use ringlite_replica::{BusyReason, Error, rows::RowBatch, rows::Value};
 use ringlite_sql::depth::guarded;
 use ringlite_sql::memory::{Reservation, reading_committed};
 use ringlite_syntax::dump::{self, Snapshot};
+use ringlite_types::{BusyReason, Error, RowBatch, Value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ffi};
 

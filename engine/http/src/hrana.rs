@@ -23,14 +23,13 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_replica::Error;
-use ringlite_replica::request::WriteTag;
 use ringlite_runtime::executor;
 use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
 use ringlite_syntax::statement_text::{
     ends_transaction, first_keyword, is_script, is_single_select, may_commit,
 };
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Error, WriteTag};
 use ringlite_users::Permissions;
 
 use self::baton::{Baton, State};

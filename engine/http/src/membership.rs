@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
-use ringlite_raft::NodeId;
+use ringlite_replica::Status;
 use ringlite_replica::request::{MemberRequest, Request};
-use ringlite_replica::{Error, Result, Status};
 use ringlite_runtime::executor;
+use ringlite_types::{Error, NodeId, Result};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 use serde_json::{Map, Value};
@@ -134,6 +134,6 @@ async fn member_ids(http: &Http) -> Result<Vec<NodeId>> {
 fn first_database(http: &Http) -> String {
     let shards = http.node.shards.all().map_or(1, |all| all.len() as u32);
     let mut names = (0..).map(|number: u32| number.to_string());
-    let found = names.find(|name| ringlite_replica::shard_of(name, shards) == 0);
+    let found = names.find(|name| ringlite_types::shard_of(name, shards) == 0);
     found.unwrap_or_default()
 }

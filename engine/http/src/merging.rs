@@ -1,9 +1,9 @@
 //! Merges queued writes into one request, so that they share a commit.
 
 use hyper::body::Bytes;
-use ringlite_replica::request::BatchStatement;
 use ringlite_sql::memory::Reservation;
 use ringlite_syntax::statement_text::looks_like_lone_write;
+use ringlite_types::BatchStatement;
 
 use super::parameters::Parameters;
 

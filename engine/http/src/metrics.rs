@@ -7,9 +7,9 @@ use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
 use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{BackupStatus, ShardStatus, WebhookStatus};
 use ringlite_replica::deltas::DeltaCounts;
-use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
-use ringlite_runtime::stages::Stage;
+use ringlite_types::Account;
+use ringlite_types::statistics::Stage;
 use ringlite_users::Permissions;
 
 use super::Http;

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use ringlite_replica::{Error, Result};
 use ringlite_session::{ShardClient, WriteId};
+use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 

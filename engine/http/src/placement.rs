@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard};
 use hyper::header;
 use hyper::http::request::Parts;
 use ringlite_node::server::Place;
-use ringlite_replica::shard_of;
 use ringlite_runtime::lock;
+use ringlite_types::shard_of;
 
 use super::admission::Caller;
 use super::client_socket::DetachedSocket;

@@ -6,12 +6,9 @@ use std::time::Instant;
 
 use hyper::header::HeaderName;
 use hyper::{Method, StatusCode, header};
-use ringlite_replica::{
-    Error, ErrorKind,
-    request::{Batch, BatchUse, StatementResult},
-};
 use ringlite_runtime::executor;
 use ringlite_session::{BatchMemory, BatchResults, WriteId, errors, only_selects};
+use ringlite_types::{Batch, BatchUse, Error, ErrorKind, StatementResult};
 use rusqlite::ffi;
 
 use super::pacer::Pacer;

@@ -17,12 +17,9 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use ringlite_protocol::Principal;
-use ringlite_replica::{
-    Error,
-    request::{Account, Batch, BatchUse, StatementResult},
-};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Reservation, budget_bytes};
+use ringlite_types::{Account, Batch, BatchUse, Error, StatementResult};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use ringlite_protocol::status::{MemberRole, ShardStatus};
-use ringlite_raft::NodeId;
 use ringlite_replica::Impairment;
 use ringlite_runtime::executor;
+use ringlite_types::NodeId;
 
 use super::Http;
 use super::parameters::Parameters;

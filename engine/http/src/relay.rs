@@ -23,10 +23,9 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use ringlite_protocol::Principal;
-use ringlite_replica::Error;
-use ringlite_replica::request::WriteTag;
 use ringlite_runtime::executor;
 use ringlite_session::{Attempted, Failure, ShardClient};
+use ringlite_types::{Error, WriteTag};
 
 use super::responses::{Body, Response};
 use super::{Http, origins, positions};

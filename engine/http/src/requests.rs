@@ -8,18 +8,16 @@ use std::time::Duration;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
 use ringlite_protocol::Principal;
-use ringlite_replica::request::{Account, WriteTag};
-use ringlite_replica::{Error, ErrorKind};
 use ringlite_runtime::executor;
 use ringlite_session::{Attempted, Failure, Route, Step, WriteId};
 use ringlite_sql::memory::{NO_ROOM_FOR_SESSION, Reservation};
+use ringlite_types::{Account, Error, ErrorKind, WriteTag};
 use rusqlite::ffi;
 
-use super::Http;
 use super::parameters::Parameters;
 use super::relay::{self, Forwardable, IN_DOUBT, NO_LEADER, Relayed};
 use super::responses::{JSON, Response, build_response, plain};
-use super::results;
+use super::{Http, results};
 
 /// The database of requests without a `database` parameter.
 pub(super) const DEFAULT_DATABASE: &str = "main.db";

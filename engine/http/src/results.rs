@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringlite_protocol::is_time;
-use ringlite_replica::{
-    Error,
-    request::{BatchUse, Executed, Nanoseconds, StatementResult},
-    rows::{PackedRows, ValueRef},
+use ringlite_types::{
+    BatchUse, Error, Executed, Nanoseconds, PackedRows, StatementResult, ValueRef,
 };
 pub(super) use writer::{JsonWriter, LargeResult, pretty, respond};
 

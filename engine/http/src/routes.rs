@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
-use ringlite_replica::request::BatchUse;
 use ringlite_session::ShardClient;
+use ringlite_types::BatchUse;
 use serde_json::{Value, json};
 
 use super::relay::{Forwardable, NO_LEADER};

@@ -8,8 +8,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite_node::startup::NodeHandle;
-use ringlite_replica::{Error, Result};
 use ringlite_sql::depth;
+use ringlite_types::{Error, Result};
 use ringlite_vfs::Disk;
 use rusqlite::{Connection, OpenFlags, ffi};
 use tempfile::NamedTempFile;

@@ -6,11 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::StatusCode;
-use ringlite_replica::request::{
-    Batch, BatchStatement, BatchUse, Executed, Reply, Request, StatementResult, Work,
-};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::Request;
 use ringlite_runtime::executor;
 use ringlite_runtime::text_file::TextFile;
 use ringlite_session::{BatchMemory, DedicatedSession};
@@ -19,6 +15,9 @@ use ringlite_syntax::dump_load::{
     DumpLoader, STATEMENT_BYTES_MAX, Step, VirtualTable, foreign_key_advice,
 };
 use ringlite_syntax::script_file::{Piece, ScriptFile};
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, Error, Executed, Reply, Result, StatementResult, Value, Work,
+};
 use rusqlite::ffi;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlite_replica::{BusyReason, Error, Result};
 use ringlite_runtime::executor;
+use ringlite_types::{BusyReason, Error, Result};
 
 pub(super) struct Slots {
     free: flume::Receiver<()>,

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Formatter};
 use std::sync::Arc;
 
-use ringlite_replica::{request::BatchStatement, rows::Value};
 use ringlite_sql::memory::{Exhausted, Reservation};
+use ringlite_types::{BatchStatement, Value};
 use serde::de::{self, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 

@@ -7,7 +7,7 @@ use ringlite::NodeBuilder;
 use ringlite_dqlite_files::Contents;
 use ringlite_log::member_list;
 use ringlite_node::startup::{BackupSettings, Management, NodeSettings};
-use ringlite_raft::NodeId;
+use ringlite_types::NodeId;
 
 use crate::{Error, ListedMember, Result};
 

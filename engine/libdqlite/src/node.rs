@@ -9,8 +9,8 @@ use ringlite_dqlite_files::Contents;
 use ringlite_log::member_list;
 use ringlite_node::startup::NodeSettings;
 use ringlite_node::startup::settings::reject_unknown_variables;
-use ringlite_raft::EntryId;
 use ringlite_runtime::transport::Dialer;
+use ringlite_types::EntryId;
 
 use crate::directory::{Directory, State};
 use crate::running::Running;

@@ -2,16 +2,15 @@
 
 use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Read as _};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
-use ringlite_replica::{NodeAddress, ShardPlace};
 use ringlite_runtime::direct_io;
 use ringlite_runtime::whole_file::WholeFile;
+use ringlite_types::{NodeAddress, ShardPlace};
 use ringlite_vfs::{Disk, is_disk_full};
 
 use super::branch::Branch;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use ringlite_replica::DatabaseFile;
-use ringlite_replica::payload::DatabaseAct;
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::payload::DatabaseAct;
 use ringlite_runtime::database_mark;
 use ringlite_runtime::set_aside::SetAside;
 use ringlite_vfs::{holds_data, is_companion, seems_to_match_checksums};

@@ -14,8 +14,8 @@ use std::io::{self, BufRead as _, BufReader, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use ringlite_entries::DatabaseFile;
 use ringlite_raft::LogIndex;
-use ringlite_replica::DatabaseFile;
 use ringlite_vfs::PageSumsBuilder;
 
 use super::hard_state::{self, HardStateRecord};

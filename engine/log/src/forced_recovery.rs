@@ -13,26 +13,24 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ringlite_entries::payload::{DatabaseAct, encode_act};
+use ringlite_entries::{ClusterSettings, DatabaseFile, payload};
 use ringlite_raft::{
     Configuration, Entry, EntryId, EntryKind, Fault, FormatLevel, LogIndex, Member, MemberRole,
     NodeId, RecordPlace, Term, encode_record, record_bytes,
 };
-use ringlite_replica::{
-    ClusterSettings, DatabaseFile, DatabaseId, ShardPlace, member,
-    payload::{self, DatabaseAct, encode_act},
-};
+use ringlite_runtime::database_mark;
+use ringlite_types::{DatabaseId, ShardPlace};
+use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
 use super::directory_lock::DirectoryLock;
 use super::fallback::{self, Fallback};
 use super::hard_state::{self, HardStateRecord};
 use super::identity::{self, Identity};
-use super::manifest;
 use super::pending_recovery::impossible;
 use super::recovery::{Recovered, stands_for_unknown_end};
 use super::shard_directory::{self, ShardDirectory};
-use super::{Hint, StorageError, directory, predecessors, segment};
-use ringlite_runtime::database_mark;
-use ringlite_vfs::DATABASE_FILE_SUFFIXES;
+use super::{Hint, StorageError, directory, manifest, predecessors, segment};
 
 /// The planned recovery of one shard. Nothing is changed before [`ForcedRecovery::apply_all`],
 /// and the directory stays locked until then.
@@ -215,16 +213,16 @@ impl ForcedRecovery {
 
     /// This node's entry in the configuration. That of an initial member may lack its incarnation,
     /// and is then not found.
-    fn own_member(&self) -> Option<member::Member> {
+    fn own_member(&self) -> Option<ringlite_entries::Member> {
         let members = self.configuration.members().iter();
-        let mut members = members.filter_map(member::Member::of);
+        let mut members = members.filter_map(ringlite_entries::Member::of);
         members.find(|member| member.incarnation == self.identity.incarnation)
     }
 
     /// The addresses of the other members, by incarnation.
     fn other_members(&self) -> BTreeMap<u64, String> {
         let members = self.configuration.members().iter();
-        let logged = members.filter_map(member::Member::of);
+        let logged = members.filter_map(ringlite_entries::Member::of);
         let logged = logged.map(|member| identity::KnownMember::from(&member));
         let all = self.identity.members.iter().cloned().chain(logged);
         let others = all.filter(|it| ![0, self.identity.incarnation].contains(&it.incarnation));
@@ -610,7 +608,7 @@ impl ForcedRecovery {
         let mut described = self.own_member().unwrap_or_else(|| {
             let mut founders = self.identity.members.iter();
             let founder = founders.find(|member| member.id == id.0);
-            member::Member {
+            ringlite_entries::Member {
                 id,
                 role: MemberRole::Voter,
                 address: founder.map_or_else(String::new, |member| member.address.clone()),

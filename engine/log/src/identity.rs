@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use ringlite_formation::discovery::{Newcomer, Pledge, Proposal};
+use ringlite_raft::formation::discovery::{Newcomer, Pledge, Proposal};
 use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +40,8 @@ impl KnownMember {
     }
 }
 
-impl From<&ringlite_replica::member::Member> for KnownMember {
-    fn from(member: &ringlite_replica::member::Member) -> Self {
+impl From<&ringlite_entries::Member> for KnownMember {
+    fn from(member: &ringlite_entries::Member) -> Self {
         Self {
             id: member.id.0,
             address: member.address.clone(),
@@ -233,7 +233,8 @@ fn newest_format_level() -> FormatLevel {
 }
 
 mod hexadecimal {
-    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
 
     #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(super) fn serialize<S: Serializer>(id: &Option<u128>, to: S) -> Result<S::Ok, S::Error> {

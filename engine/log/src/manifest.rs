@@ -10,9 +10,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::writes::SavedWrites;
 use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
-use ringlite_replica::DatabaseFile;
-use ringlite_replica::writes::SavedWrites;
 
 use super::{StorageError, redundant_copies};
 
@@ -226,9 +226,9 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
 pub fn fuzz(bytes: &[u8]) {
     let _ = decode(bytes);
     // The configuration in a manifest carries these.
-    let _ = ringlite_replica::ClusterSettings::decode(bytes);
+    let _ = ringlite_entries::ClusterSettings::decode(bytes);
     // A manifest also carries the table of writes.
-    ringlite_replica::writes::fuzz(bytes);
+    ringlite_entries::writes::fuzz(bytes);
     let mut record = bytes.to_vec();
     if record.len() < HEADER_BYTES {
         return;

@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlite_entries::DatabaseFile;
+use ringlite_runtime::executor;
+use ringlite_vfs::is_disk_full;
+
 use super::direct_file::DirectFile;
 use super::manifest::{BLOCK_BYTES, FEW_DATABASES_MAX, Manifest, Stamp, encode_with};
 use super::reserved_space::{self, ReservedSpace};
 use super::segment_supply::release_ballast;
 use super::{DataDirectory, StorageError};
-use ringlite_replica::DatabaseFile;
-use ringlite_runtime::executor;
-use ringlite_vfs::is_disk_full;
 
 /// The files are allocated in steps of this size, so that they can usually grow on a full disk.
 const ALLOCATION_BYTES: u64 = 64 << 10;

@@ -2,14 +2,15 @@
 //!
 //! A request only records the list in the identity. The directory may then be copied, and each copy
 //! adopts one of the listed ids at its first start. The members compare their logs
-//! (`ringlite_formation::comparison`). The source applies a
+//! (`ringlite_raft::formation::comparison`). The source applies a
 //! [forced recovery](crate::forced_recovery) to the list, and the others set their data aside.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ringlite_entries::Member;
 use ringlite_raft::{Configuration, MemberRole, NodeId};
-use ringlite_replica::member::{AddressSyntax, Member};
+use ringlite_types::AddressSyntax;
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;

@@ -6,23 +6,23 @@ use std::fs::File;
 use std::ops::RangeInclusive;
 
 use memmap2::Mmap;
+use ringlite_entries::payload::{DatabaseAct, Section};
+use ringlite_entries::{DatabaseFile, payload};
 use ringlite_raft::{
     Configuration, DurableMark, Entry, EntryId, EntryKind, LogIndex, RECORD_HEADER_BYTES,
     RecordHeader, RecordPosition, RecoveredLog, RestoredLog, SegmentScan, decode_header,
     hides_record, record_bytes,
 };
-use ringlite_replica::payload::{self, DatabaseAct, Section};
-use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_runtime::direct_io::open_durable_contents;
+use ringlite_types::DatabaseId;
 
-use super::StorageError;
 use super::hard_state::{self, HardStateRecord};
 use super::level_tracker::LevelTracker;
 use super::log::StoredRecord;
 use super::manifest::{Manifest, Stamp};
 use super::reserved_space::ReservedSpace;
-use super::segment;
 use super::shard_directory::ShardDirectory;
+use super::{StorageError, segment};
 
 struct ScannedSegment {
     number: u64,

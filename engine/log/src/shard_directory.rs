@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use ringlite_raft::{NodeId, RecordIdentity};
-use ringlite_replica::{SHARDS_MAX, ShardPlace};
+use ringlite_types::{SHARDS_MAX, ShardPlace};
 
 use super::fallback::{self, Fallback};
 pub use super::hard_state::{COPY_BYTES as HARD_STATE_COPY_BYTES, HardStateRecord};

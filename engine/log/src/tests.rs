@@ -13,15 +13,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ringlite_entries::DatabaseFile;
 use ringlite_raft::{Entry, EntryKind, HardState, IoId, LogIndex, NodeId, Term};
-use ringlite_replica::{DatabaseFile, DatabaseId};
+use ringlite_runtime::executor;
+use ringlite_runtime::executor::Signal;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::PageSize;
 
 use super::{
     DataDirectory, Log, LogStart, LogWriter, Manifest, ManifestFile, Owner, Recovered, WriteDone,
 };
-use ringlite_runtime::executor;
-use ringlite_runtime::executor::Signal;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 

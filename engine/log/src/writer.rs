@@ -21,6 +21,10 @@ use ringlite_raft::{
     Entry, EntryId, EntryKind, HardState, IoId, LogIndex, PendingRecord, RecordIdentity,
     RecordPlace, RecordVersion, Term, hides_record, record_bytes,
 };
+use ringlite_runtime::executor;
+use ringlite_runtime::executor::Signal;
+use ringlite_runtime::stages::Stages;
+use ringlite_types::statistics::Stage;
 
 use self::compression::Compressor;
 use super::direct_file::DirectFile;
@@ -30,13 +34,9 @@ use super::log::{Log, StoredRecord};
 use super::manifest::{LogStart, Manifest};
 use super::manifest_file::ManifestFile;
 use super::reserved_space::ReservedSpace;
-use super::segment;
 use super::segment_supply::{FreshSegment, SegmentSupply};
 use super::shard_directory::ShardDirectory;
-use super::{DataDirectory, Recovered, StorageError};
-use ringlite_runtime::executor;
-use ringlite_runtime::executor::Signal;
-use ringlite_runtime::stages::{Stage, Stages};
+use super::{DataDirectory, Recovered, StorageError, segment};
 
 /// The approximate size limit of one write. A write always has at least one record.
 const WRITE_BYTES_MAX: usize = 1 << 20;

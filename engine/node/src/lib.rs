@@ -8,6 +8,7 @@
 extern crate ringlite_runtime;
 
 pub mod local_cluster;
+pub mod replica_status;
 pub mod server;
 pub mod shard;
 pub mod startup;

@@ -4,20 +4,20 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ringlite_formation::discovery::{
+use ringlite_client::ClientError;
+use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
+use ringlite_raft::NodeId;
+use ringlite_raft::formation::discovery::{
     Answer, Decision, Newcomer, Obstacle, Pledge, Proposal, Seeker,
 };
-use ringlite_raft::NodeId;
-use ringlite_replica::member::check_address;
+use ringlite_runtime::executor;
+use ringlite_runtime::transport::Transport;
+use ringlite_types::check_address;
 
 use super::handshake::{Hello, Purpose, Verdict};
 use super::joining::{self, Introduction};
 use super::seeds::{Seed, Source};
 use super::{hello, link};
-use ringlite_client::ClientError;
-use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
-use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// While the name does not resolve, the pause doubles up to this.
@@ -313,8 +313,9 @@ fn initial_identity(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identi
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ringlite_log::Claim;
+
+    use super::*;
 
     /// Otherwise its next start would set its data aside.
     #[test]

@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringlite_log::{Identity, KnownMember};
 use ringlite_raft::NodeId;
-use ringlite_replica::NodeAddress;
+use ringlite_runtime::executor;
+use ringlite_runtime::transport::Transport;
+use ringlite_types::NodeAddress;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::handshake::{Hello, Purpose, Verdict};
 use super::hello;
 use super::link::dial;
-use ringlite_log::{Identity, KnownMember};
-use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 
 const RETRY_AFTER: Duration = Duration::from_millis(30);
 /// How often the wait is logged, in rounds.

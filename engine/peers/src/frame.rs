@@ -26,12 +26,12 @@ pub mod delta;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use delta::{BlockHash, Delta};
 use futures_lite::{AsyncRead, AsyncReadExt as _};
-use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
-use ringlite_replica::writes::SavedWrites;
-use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
-use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
-
+use ringlite_entries::writes::SavedWrites;
+use ringlite_entries::{DatabaseFile, SnapshotHead, SnapshotId};
 use ringlite_log::Position;
+use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
+use ringlite_types::DatabaseId;
+use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
 
 const VERSION: u16 = 1;
 /// The value of the header's shard field. The connection's hello names the shard for all frames.

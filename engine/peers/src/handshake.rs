@@ -6,7 +6,7 @@
 
 use ringlite_log::cluster_id::have_common_origin;
 use ringlite_raft::{FormatLevel, NodeId};
-use ringlite_replica::member::ADDRESS_BYTES_MAX;
+use ringlite_types::ADDRESS_BYTES_MAX;
 
 /// The first bytes of every connection between nodes.
 pub const PEER_MAGIC: [u8; 8] = *b"RNGLPEER";

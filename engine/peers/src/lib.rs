@@ -53,15 +53,15 @@ use inbox::Measurements;
 use link::PeerLink;
 use priority::Ranking;
 use recovered::RecoveredMembers;
-use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
-use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::AddressSyntax};
-use seeds::Seed;
-
 use ringlite_log::branch::Branch;
 use ringlite_log::{DataDirectory, Hint, Identity, KnownMember};
+use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
+use ringlite_replica::Replica;
 use ringlite_runtime::executor::{self, Signal};
 use ringlite_runtime::tls::Stream;
 use ringlite_runtime::transport::Transport;
+use ringlite_types::{AddressSyntax, NodeAddress, ShardPlace};
+use seeds::Seed;
 
 /// Another node.
 struct Peer {

@@ -13,7 +13,10 @@ use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncRead as _, AsyncReadExt as _};
 use ringlite_raft::{Message, NodeId};
-use ringlite_replica::NodeAddress;
+use ringlite_runtime::executor::{self, Signal};
+use ringlite_runtime::tls::Stream;
+use ringlite_runtime::transport::Transport;
+use ringlite_types::NodeAddress;
 use rustix::net::sockopt;
 
 use super::handshake::{HELLO_BYTES, Hello, Purpose, Verdict};
@@ -24,9 +27,6 @@ use super::priority::Priority;
 use super::probe::{self, Prober, Reply};
 use super::seeds::Seed;
 use super::{Incoming, Peers};
-use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::Stream;
-use ringlite_runtime::transport::Transport;
 
 /// The delay between two attempts to connect to a peer.
 const REDIAL_AFTER: Duration = Duration::from_millis(50);
@@ -430,9 +430,10 @@ async fn read(stream: &mut Stream, into: &mut [u8], inbox: &mut Inbox) -> std::i
 mod tests {
     use std::io::{Read as _, Write as _};
 
+    use ringlite_log::Identity;
+
     use super::*;
     use crate::hello;
-    use ringlite_log::Identity;
 
     /// Checks only the socket option: observing its effect needs a longer partition than a test
     /// allows.

@@ -1,6 +1,6 @@
 //! The metadata of a backup.
 
-use ringlite_raft::LogIndex;
+use ringlite_types::LogIndex;
 
 /// The position and size of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The members of a cluster, as the protocol describes them.
 
-use ringlite_raft::MemberRole;
+use ringlite_types::MemberRole;
 
 use super::error::WireError;
 

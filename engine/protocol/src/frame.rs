@@ -1,8 +1,9 @@
 //! Message framing: an 8-byte header with the length, type and schema.
 
-use ringlite_replica::request::TransactionState;
+use ringlite_types::TransactionState;
 
-use super::{WORD_BYTES, error::WireError};
+use super::WORD_BYTES;
+use super::error::WireError;
 
 /// The length of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 8;

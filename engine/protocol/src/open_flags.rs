@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use ringlite_replica::request::{Account, SessionOptions};
+use ringlite_types::{Account, SessionOptions};
 
 /// BEGIN is deferred as in SQLite, instead of meaning BEGIN IMMEDIATE.
 const OPEN_PLAIN_BEGIN: u64 = 1 << 32;

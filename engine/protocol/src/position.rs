@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 /// A point in the history of a shard: its cluster, its number and a log index.
 ///

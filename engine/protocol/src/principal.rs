@@ -1,6 +1,6 @@
 //! Client identities and credentials.
 
-pub use ringlite_replica::request::Principal;
+pub use ringlite_types::Principal;
 
 use super::body::{BodyReader, put_text, put_u64};
 use super::error::WireError;

@@ -1,16 +1,14 @@
 //! Client requests.
 
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
-use super::{
-    body::{BodyReader, check_string, put_text, put_u32, put_u64},
-    cluster::{ClusterFormat, Role},
-    error::WireError,
-    extended_requests,
-    frame::{BODY_BYTES_MAX, put_message},
-    principal::{Password, Principal},
-    tuple::{parameters, put_parameters},
-};
+use super::body::{BodyReader, check_string, put_text, put_u32, put_u64};
+use super::cluster::{ClusterFormat, Role};
+use super::error::WireError;
+use super::extended_requests;
+use super::frame::{BODY_BYTES_MAX, put_message};
+use super::principal::{Password, Principal};
+use super::tuple::{parameters, put_parameters};
 
 /// The VFS name that clients send with OPEN. Servers ignore it.
 pub const VFS_NAME: &str = "volatile";

@@ -3,18 +3,15 @@
 mod failure;
 mod reply;
 
-use ringlite_replica::Error;
-use ringlite_replica::rows::{Column, ColumnKind, RowBatch, join_declared_type};
+use ringlite_types::{Column, ColumnKind, Error, RowBatch, join_declared_type};
 
-use super::{
-    WORD_BYTES,
-    body::{BodyReader, put_blob, put_i64, put_text, put_u32, put_u64},
-    cluster::{ClusterFormat, MemberEntry, Role, ServerEntry},
-    dialect::Dialect,
-    error::{FailureCode, WireError},
-    frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, put_message},
-    tuple::{put_row, row},
-};
+use super::WORD_BYTES;
+use super::body::{BodyReader, put_blob, put_i64, put_text, put_u32, put_u64};
+use super::cluster::{ClusterFormat, MemberEntry, Role, ServerEntry};
+use super::dialect::Dialect;
+use super::error::{FailureCode, WireError};
+use super::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, put_message};
+use super::tuple::{put_row, row};
 
 /// The type of each response, as in its frame header.
 mod kind {

@@ -1,7 +1,7 @@
 //! The encoding of a [`SessionReport`], in a trailer and in the response to a link's request.
 
 use bytes::{Buf as _, BufMut as _};
-use ringlite_replica::request::{SessionCounts, SessionReport};
+use ringlite_types::{SessionCounts, SessionReport};
 
 use super::WORD_BYTES;
 

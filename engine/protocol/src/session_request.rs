@@ -1,6 +1,6 @@
 //! The requests that open links, and give write ids to a client's own session.
 
-use ringlite_replica::request::WriteTag;
+use ringlite_types::WriteTag;
 
 use super::body::{BodyReader, put_blob, put_u64};
 use super::error::WireError;
@@ -80,8 +80,7 @@ impl SessionRequest {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use ringlite_replica::request::Attempt;
-    use ringlite_replica::writes::WriteIds;
+    use ringlite_types::{Attempt, WriteIds};
 
     use super::*;
 

@@ -4,14 +4,10 @@
 //! Nodes of different versions read each other's status, so unknown fields are ignored and missing
 //! ones take their default.
 
-mod conversion;
 mod health;
 
+use ringlite_types::statistics::{RunningStatement, SlowCommits, StageTimes, StatementTotal};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use ringlite_runtime::slow_commits::SlowCommits;
-use ringlite_runtime::stages::StageTimes;
-use ringlite_statistics::{RunningStatement, StatementTotal};
 
 /// The status of a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -449,6 +445,16 @@ fn known_stages<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Vec<StageTi
     let stages = Vec::<serde_json::Value>::deserialize(json)?.into_iter();
     let known = stages.filter_map(|stage| serde_json::from_value(stage).ok());
     Ok(Some(known.collect()))
+}
+
+impl From<ringlite_types::MemberRole> for MemberRole {
+    fn from(role: ringlite_types::MemberRole) -> Self {
+        match role {
+            ringlite_types::MemberRole::Voter => Self::Voter,
+            ringlite_types::MemberRole::Standby => Self::Standby,
+            ringlite_types::MemberRole::Spare => Self::Spare,
+        }
+    }
 }
 
 #[cfg(test)]

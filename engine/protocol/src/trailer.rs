@@ -1,7 +1,7 @@
 //! The trailer of a response to SQL, which a client requests with a flag of OPEN.
 
 use bytes::{Buf as _, BufMut as _};
-use ringlite_replica::request::SessionReport;
+use ringlite_types::SessionReport;
 
 use super::position::Position;
 use super::session_report::{self, REPORT_BYTES};

@@ -1,14 +1,12 @@
 //! Tuples: the parameters of a statement and the rows of a result.
 
-use ringlite_replica::rows::{Column, ColumnKind, Value};
+use ringlite_types::{Column, ColumnKind, Value};
 
-use super::{
-    WORD_BYTES,
-    body::{BodyReader, padded, put_u32, put_zeros},
-    dialect::Dialect,
-    error::WireError,
-    value::{column_value, parameter, put_value},
-};
+use super::WORD_BYTES;
+use super::body::{BodyReader, padded, put_u32, put_zeros};
+use super::dialect::Dialect;
+use super::error::WireError;
+use super::value::{column_value, parameter, put_value};
 
 /// The maximum number of parameters in a statement, which is SQLite's limit.
 pub const PARAMETERS_MAX: usize = 32_766;

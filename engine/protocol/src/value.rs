@@ -1,13 +1,11 @@
 //! Values and their type codes.
 
-use ringlite_replica::rows::{ColumnKind, Value};
+use ringlite_types::{ColumnKind, Value};
 
-use super::{
-    body::{BodyReader, put_blob, put_f64, put_i64, put_text, put_u64},
-    dialect::Dialect,
-    error::WireError,
-    time_text::is_time,
-};
+use super::body::{BodyReader, put_blob, put_f64, put_i64, put_text, put_u64};
+use super::dialect::Dialect;
+use super::error::WireError;
+use super::time_text::is_time;
 
 /// The last second of the year 9999. A larger value is not in seconds, but perhaps milliseconds.
 const UNIX_TIME_MAX: i64 = 253_402_300_799;

@@ -1,9 +1,8 @@
 //! Requests for base images, which the runtime fills in.
 
 use ringlite_raft::{EntryId, NodeId};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{CommitPoint, Page, PageNumber, Patch, Reach};
-
-use crate::DatabaseId;
 
 /// The bases for the delta of one entry.
 #[derive(Clone, Debug)]

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use ringlite_entries::payload::{
+    DatabaseChange, DigestStep, PageChange, encode_ahead, encode_changes,
+};
+use ringlite_entries::writes::Records;
 use ringlite_raft::EntryKind;
+use ringlite_types::{DatabaseId, Owner};
 use ringlite_vfs::{Base, Capture, CommitNote, CommitPoint, ContentDigest, Page, PageNumber};
-
-use crate::DatabaseId;
-use crate::payload::{DatabaseChange, DigestStep, PageChange, encode_ahead, encode_changes};
-use crate::writes::{Owner, Records};
 
 /// A chunk of a large transaction is this many times smaller than a part, because a commit in
 /// another database waits for up to two chunks at each node.

@@ -1,18 +1,7 @@
 //! The configuration of a replica: members, timeouts and limits.
 
-use crate::cluster_settings::ClusterSettings;
-use crate::member::AddressSyntax;
-use crate::member::NodeAddress;
-use crate::payload;
-use crate::shard_place::ShardPlace;
-
-/// The length of a tick, which is the replica's unit of time.
-pub const TICK_MS: u64 = 10;
-
-/// Converts ticks to milliseconds.
-pub fn ticks_to_ms(ticks: u64) -> u64 {
-    ticks.saturating_mul(TICK_MS)
-}
+use ringlite_entries::{ClusterSettings, payload};
+use ringlite_types::{AddressSyntax, NodeAddress, ShardPlace};
 
 /// The default memory for a database's WAL.
 pub const WAL_BYTES_DEFAULT: u64 = 32 << 20;

@@ -38,10 +38,11 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use ringlite_raft::{Entry, IoId, Message, NodeId};
+use ringlite_types::{BatchUse, DatabaseId, Reply, RequestId, Result, Work};
 
 use crate::interface::{Effect, Input};
-use crate::request::{Admin, BatchUse, Reply, Request, RequestId, Work};
-use crate::{DatabaseId, Replica, Result, deltas};
+use crate::request::{Admin, Request};
+use crate::{Replica, deltas};
 
 /// An iteration's time budget for events, and again for requests, in µs. It handles at least one of
 /// each.
@@ -373,10 +374,12 @@ fn reported_commit(message: &Message) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::request::{SessionId, SessionOptions};
-    use ringlite_raft::{HardState, LogIndex, RestoredLog};
     use std::cell::Cell;
+
+    use ringlite_raft::{HardState, LogIndex, RestoredLog};
+    use ringlite_types::{SessionId, SessionOptions};
+
+    use super::*;
 
     fn driver() -> Driver {
         let raft = ringlite_raft::Config::new(NodeId(1), vec![NodeId(1), NodeId(2)], 1);

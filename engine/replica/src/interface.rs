@@ -4,28 +4,23 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use ringlite_entries::payload::{DatabaseChange, RestoreId};
+use ringlite_entries::writes::SavedWrites;
+use ringlite_entries::{
+    ClusterSettings, DatabaseFile, Member, SnapshotHead, SnapshotId, SnapshotOutcome,
+};
 use ringlite_raft::{
     Configuration, Entry, EntryId, FormatLevel, HardState, IoId, LogIndex, Message, NodeId, Role,
     Term,
 };
+use ringlite_types::{DatabaseId, Error, NodeAddress, RequestId, SessionId, SessionOptions, Work};
 use ringlite_vfs::{
     Capture, CommitPoint, ContentDigest, GrowthLimit, Page, PageNumber, PageSize, Verdict,
 };
 
-use crate::DatabaseId;
-use crate::Error;
 use crate::bases::Bases;
-use crate::cluster_settings::ClusterSettings;
 use crate::disk_space::DiskSpace;
-use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
-use crate::member::Member;
-use crate::member::NodeAddress;
-use crate::payload::{DatabaseChange, RestoreId};
-use crate::request::{
-    MayWrite, Ran, Replied, Request, RequestId, SessionId, SessionOptions, StopReason, Work,
-};
-
-use crate::writes::SavedWrites;
+use crate::request::{MayWrite, Ran, Replied, Request, StopReason};
 
 /// What can keep a checkpoint from writing all its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

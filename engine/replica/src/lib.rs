@@ -14,9 +14,8 @@
 //! | `members/` | membership, roles, leadership transfer, full disks |
 //! | `databases/` | the catalogue, restores, checkpoints, snapshots, digests |
 //! | `speculation.rs` | transactions that SQLite has committed on the leader, and Raft has not |
-//! | [`writes`] | write ids, and the replicated table that makes retries safe |
 //! | `context/` | the state that all parts share: configuration, Raft, time, the effect queue |
-//! | [`request`], [`payload`] | client requests; the contents of log entries |
+//! | [`request`] | requests, and the results of their SQL |
 //!
 //! Each part owns its state, and uses only the parts below it in this table. It gets them as
 //! parameters, so a function's signature shows what it can read and change.
@@ -31,54 +30,36 @@ extern crate ringlite_raft;
 
 mod bases;
 mod batch;
-mod batch_progress;
 mod clients;
-mod cluster_settings;
 mod config;
 mod context;
 mod databases;
 pub mod deltas;
 mod disk_space;
 pub mod driver;
-mod error;
 pub mod file_header;
-mod files;
 mod group_commit;
 mod interface;
 mod log_window;
-pub mod member;
 mod members;
 mod positions;
 mod replica;
 pub mod request;
-pub mod rows;
-mod session_report;
-mod shard_place;
 mod speculation;
-pub mod writes;
 
-pub use cluster_settings::{ClusterSettings, RoleTargets};
-pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, TICK_MS, WAL_BYTES_DEFAULT, ticks_to_ms};
+pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, WAL_BYTES_DEFAULT};
 pub use databases::{
     CheckpointPace, DIGESTS_WAITING_MAX, DatabaseStatus, DigestReport, RESTORE_CHUNK_BYTES_MAX,
     WrongFile,
 };
 pub use disk_space::DiskSpace;
 pub use driver::{Driver, Step};
-pub use error::{
-    BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Error, ErrorKind, Result,
-};
-pub use files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 pub use interface::{
     ClusterEvent, DatabaseEffect, Effect, Guidance, Input, MemberStatus, Obstacle, Offer, Status,
 };
-pub use member::NodeAddress;
 pub use members::{
     Caller, FormatLevels, GuidanceStamp, Hold, Impairment, MemberReport, OwnCluster, follows,
     is_duplicate, succession,
 };
 pub use positions::Positions;
 pub use replica::{RepairSource, Replica};
-pub use ringlite_entries::{DatabaseId, USERS_DATABASE, payload, varint};
-pub use ringlite_formation::{comparison, discovery};
-pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};

@@ -1,8 +1,7 @@
 //! A WAL position for each of several databases.
 
+use ringlite_types::DatabaseId;
 use ringlite_vfs::WalPosition;
-
-use crate::DatabaseId;
 
 /// A WAL position for each of a few databases, usually one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use ringlite_entries::payload::DatabaseChange;
+use ringlite_entries::writes::Records;
 use ringlite_raft::LogIndex;
+use ringlite_types::{DatabaseId, Owner};
 use ringlite_vfs::Capture;
 
-use crate::DatabaseId;
 use crate::batch::{Batch, EntryLimits, LoggedDigest, SealedBatch};
 use crate::group_commit::GroupCommit;
-use crate::payload::DatabaseChange;
-use crate::writes::{Owner, Records};
 
 /// The maximum number of uncommitted chunks of large transactions in the log. Commits in other
 /// databases queue after them on the disks of a quorum.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use ringlite_types::statistics::SlowCommits;
 
 /// The commits of this long a period are ranked against each other.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -109,17 +109,6 @@ impl Trace {
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Totals over the slowest 1 % of the commits in every 10 seconds since the node started.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct SlowCommits {
-    /// The number of these commits.
-    pub count: u64,
-    /// The microseconds that they have spent, by cause: `lock`, `cold_read`, `sql`, `event_loop`,
-    /// `own_disk`, `quorum`, `checkpoint` and `wal_restart`.
-    pub causes_us: BTreeMap<String, u64>,
 }
 
 /// Sums over a number of commits.

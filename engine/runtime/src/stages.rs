@@ -4,11 +4,10 @@
 //! memory.
 
 use std::cell::RefCell;
-use std::fmt;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use ringlite_types::statistics::{Stage, StageTimes};
 
 /// The lower bound of the histograms, in nanoseconds.
 const TIME_MIN: u64 = 100;
@@ -16,81 +15,6 @@ const TIME_MIN: u64 = 100;
 const TIME_MAX: u64 = 60_000_000_000;
 /// Significant decimal digits.
 const DIGITS: u8 = 2;
-
-/// A stage of a commit. The first four and the last two are measured per transaction. The others
-/// are measured per log entry, which many transactions may share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stage {
-    /// From the request's arrival until SQLite starts, including the wait for the write lock.
-    Wait,
-    /// Execution in SQLite, up to its commit to the in-memory WAL.
-    Execute,
-    /// Collecting the changed pages from the WAL.
-    Capture,
-    /// Waiting for the previous log write, and building the log entry.
-    Encode,
-    /// From the finished entry until the log write is submitted to the kernel.
-    Submit,
-    /// The log write, until it is durable on this node.
-    LocalDurable,
-    /// From the finished entry until this node knows that it is durable on a quorum.
-    MajorityDurable,
-    /// From the commit until the response is passed to the client's connection or the calling
-    /// thread.
-    Release,
-    /// From the request's arrival to its response.
-    Total,
-}
-
-impl Stage {
-    /// All stages, in order.
-    pub const ALL: [Self; 9] = [
-        Self::Wait,
-        Self::Execute,
-        Self::Capture,
-        Self::Encode,
-        Self::Submit,
-        Self::LocalDurable,
-        Self::MajorityDurable,
-        Self::Release,
-        Self::Total,
-    ];
-}
-
-impl fmt::Display for Stage {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.pad(match self {
-            Self::Wait => "wait",
-            Self::Execute => "execute",
-            Self::Capture => "capture",
-            Self::Encode => "encode",
-            Self::Submit => "submit",
-            Self::LocalDurable => "local durable",
-            Self::MajorityDurable => "majority durable",
-            Self::Release => "release",
-            Self::Total => "total",
-        })
-    }
-}
-
-/// The latency of one stage since the node started, in microseconds.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct StageTimes {
-    /// The stage.
-    pub stage: Stage,
-    /// The number of samples.
-    pub count: u64,
-    /// The mean.
-    pub mean_us: f64,
-    /// The median.
-    pub p50_us: f64,
-    /// The 99th percentile.
-    pub p99_us: f64,
-    /// The maximum.
-    pub max_us: f64,
-}
 
 /// The histograms of a node.
 pub struct Stages {

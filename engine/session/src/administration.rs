@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use futures_lite::future::block_on;
 use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
-use ringlite_replica::request::{Admin, Request, SessionOptions};
-use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
+use ringlite_replica::RESTORE_CHUNK_BYTES_MAX;
+use ringlite_replica::request::{Admin, Request};
+use ringlite_types::{Error, Result, SessionOptions};
 use rusqlite::ffi;
 
 use crate::WatchedDatabase;

@@ -19,14 +19,13 @@ use admission::RunningWrite;
 use futures_lite::FutureExt as _;
 pub use reads::{BatchLevel, only_selects};
 use ringlite_node::shard::Shard;
-use ringlite_replica::request::{
-    Account, Batch, BatchUse, MemoryMeter, Nanoseconds, Reply, Request, SessionOptions,
+use ringlite_replica::request::Request;
+use ringlite_runtime::{executor, lock};
+use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
+use ringlite_types::{
+    Account, Batch, BatchUse, Error, MemoryMeter, Nanoseconds, Reply, Result, SessionOptions,
     StatementResult, Work, WriteTag,
 };
-use ringlite_replica::{Error, Result};
-use ringlite_runtime::executor;
-use ringlite_runtime::lock;
-use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;

@@ -4,10 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use ringlite_replica::request::{Executed, Replied, TransactionState};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::Replied;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_types::{Error, Executed, Result, TransactionState, Value};
 
 use crate::local_session::PendingReply;
 use crate::machine::{ClientMachine, Destination};

@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use futures_lite::future::poll_once;
-use ringlite_replica::Result;
-use ringlite_replica::request::{Reply, Work, WriteTag};
-use ringlite_replica::writes::WriteIds;
 use ringlite_runtime::lock;
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Reply, Result, Work, WriteIds, WriteTag};
 
 use crate::machine::{
     Action, AfterLoss, Attempted, Call, Carryover, ClientMachine, Delivery, Dispatch, Environment,

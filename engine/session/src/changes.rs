@@ -15,10 +15,9 @@ use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::shard::watches::{Rise, Watcher};
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::request::SessionId;
-use ringlite_replica::{BusyReason, Error, Result};
 use ringlite_sql::memory::{Reservation, reading_committed};
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{BusyReason, Error, Result, SessionId};
 use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;

@@ -5,10 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_client::{Client, ClientError};
-use ringlite_replica::request::{Reply, Work};
-use ringlite_replica::writes::WriteIds;
-use ringlite_replica::{CODE_STATE_LOST, Error};
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{CODE_STATE_LOST, Error, Reply, Work, WriteIds};
 
 use crate::calls::{Calls, Outgoing, Transport};
 use crate::machine::{

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::Error;
 use ringlite_sql::direct::Direct;
-use ringlite_sql::settings::Settings;
+use ringlite_types::Error;
+use ringlite_types::pragmas::Settings;
 
 use crate::cancellation::{CancelOnDrop, Cancellation};
 use crate::local_session::PendingReply;

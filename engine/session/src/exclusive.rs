@@ -3,10 +3,9 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use ringlite_replica::Result;
-use ringlite_replica::request::{Reply, SessionOptions, Work};
 use ringlite_runtime::transport::Transport;
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Reply, Result, SessionOptions, Work};
 
 use crate::calls::Calls;
 use crate::linked_client::LinkedClient;

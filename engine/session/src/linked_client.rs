@@ -7,11 +7,9 @@ mod finder;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::Result;
-use ringlite_replica::request::{Reply, SessionOptions, Work};
-use ringlite_replica::writes::WriteIds;
 use ringlite_runtime::transport;
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Reply, Result, SessionOptions, Work, WriteIds};
 
 pub(crate) use self::finder::LeaderFinder;
 use crate::calls::{Calls, Outgoing, Transport};

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ringlite_node::shard::Shard;
 use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::shard::pending_requests::{Requester, SessionNotes, SharedReply};
-use ringlite_replica::request::{
-    Replied, Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work,
-};
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::{Replied, Request};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_types::{
+    Error, Reply, RequestId, Result, SessionId, SessionOptions, TransactionState, Work,
+};
 
 use crate::shard_client::ShardClient;
 

@@ -26,9 +26,8 @@ mod transaction;
 
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{Executed, Reply, TransactionState, Work};
-use ringlite_replica::{Error, Result};
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Executed, Reply, Result, TransactionState, Work};
 use rusqlite::ffi;
 
 pub use self::call::{Action, Call, Delivery, Dispatch};

@@ -12,9 +12,8 @@ use std::sync::{Arc, Weak};
 
 use futures_lite::future::block_on;
 use ringlite_protocol::position::Position;
-use ringlite_replica::request::{Reply, SessionOptions, Work};
-use ringlite_replica::{Error, Result};
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
 use rusqlite::ffi;
 
 use self::socket::SocketInterrupter;

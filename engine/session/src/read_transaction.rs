@@ -8,11 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use ringlite_replica::request::{Reply, RowLimit, Source, Work};
-use ringlite_replica::rows::{RowBatch, Value};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::lock;
 use ringlite_sql::direct::only_reads;
+use ringlite_types::{Error, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 
 use crate::session::Session;
 use crate::transaction::Transaction;

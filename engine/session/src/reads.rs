@@ -7,13 +7,10 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_raft::LogIndex;
-use ringlite_replica::Result;
-use ringlite_replica::request::{Reply, RowLimit, Source, Work};
-use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_sql::reader;
-use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::starts_as_query;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{LogIndex, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 
 use crate::closures::Connection;
 use crate::machine::TransactionStatus;

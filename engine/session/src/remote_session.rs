@@ -6,10 +6,10 @@ use ringlite_client::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSess
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
-use ringlite_replica::request::TransactionState;
 use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_sql::settings::Settings;
+use ringlite_types::TransactionState;
+use ringlite_types::pragmas::Settings;
 
 use crate::calls::Outgoing;
 use crate::linked_client::LeaderFinder;

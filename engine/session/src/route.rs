@@ -3,8 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_replica::Result;
-use ringlite_replica::request::WriteTag;
+use ringlite_types::{Result, WriteTag};
 
 use crate::machine::{Attempted, Leadership, Retry, WriteId};
 use crate::shard_client::ShardClient;

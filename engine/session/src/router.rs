@@ -7,9 +7,9 @@ use futures_lite::future::block_on;
 use ringlite_client::{Client, ClientError};
 use ringlite_node::startup::NodeHandle;
 use ringlite_protocol::backup_head::BackupHead;
-use ringlite_replica::request::{Admin, Request, SessionOptions};
-use ringlite_replica::{Error, Result, shard_of};
+use ringlite_replica::request::{Admin, Request};
 use ringlite_runtime::whole_file::WholeFile;
+use ringlite_types::{Error, Result, SessionOptions, shard_of};
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
@@ -138,7 +138,7 @@ impl Router {
             remote(leader)?;
             // The response has no position. Without this one, later writes supply it.
             if let Ok(status) = leader.node_status() {
-                let number = ringlite_replica::shard_of(name, status.shards.len().max(1) as u32);
+                let number = ringlite_types::shard_of(name, status.shards.len().max(1) as u32);
                 let status = status.shards.get(number as usize).unwrap_or(&status.first);
                 shard.positions().raise(status.commit_index);
             }

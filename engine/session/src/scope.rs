@@ -1,8 +1,8 @@
 //! What a session is opened with, wherever that happens.
 
-use ringlite_replica::request::{SessionCounts, SessionOptions, Source, Work};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::is_single_read;
+use ringlite_types::{SessionCounts, SessionOptions, Source, Work};
 
 use crate::machine::Carryover;
 

@@ -7,9 +7,8 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use async_lock::Semaphore;
-use ringlite_replica::request::{Reply, SessionOptions, Work};
-use ringlite_replica::{Error, Result};
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
 
 use self::transport::{LocalState, ViaNode};
 use crate::calls::Calls;

@@ -1,6 +1,6 @@
 //! The outcome of running a statement without its session.
 
-use ringlite_replica::Result;
+use ringlite_types::Result;
 
 /// The outcome of an attempt to run a statement directly on one of this node's connections, which
 /// saves the handoff to the shard's event loop or to the leader.

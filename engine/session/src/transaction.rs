@@ -5,11 +5,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work, WriteTag};
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::Outcome;
 use ringlite_runtime::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Reply, Result, SessionOptions, Work, WriteTag};
 
 use crate::local_session::PendingReply;
 use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId};
@@ -239,7 +239,8 @@ impl Transaction {
 mod tests {
     use futures_lite::future::block_on;
     use ringlite_node::startup::NodeSettings;
-    use ringlite_replica::request::{Executed, Replied};
+    use ringlite_replica::request::Replied;
+    use ringlite_types::Executed;
 
     use super::*;
     use crate::router::Router;

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use ringlite_replica::{Error, Result};
+use ringlite_types::{Error, Result};
 
 /// A worker thread ends after this long without a job.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);

@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringlite_node::shard::pending_requests::SharedReply;
-use ringlite_replica::request::SessionOptions;
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_types::{Error, Result, SessionOptions};
 
 use crate::local_session::{LocalSession, PendingConnection, PendingReply};
 use crate::scope::Scope;

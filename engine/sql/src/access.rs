@@ -11,15 +11,15 @@
 use std::ffi::CString;
 use std::sync::Arc;
 
-use ringlite_replica::{Error, request::Account};
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Account, Error};
+pub(super) use ringlite_users::not_authorized;
+use ringlite_users::{Permissions, Users};
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::pragmas;
 use super::schemas::{SessionDatabase, schemas};
-pub(super) use ringlite_users::not_authorized;
-use ringlite_users::{Permissions, Users};
 
 /// The account of an external client for which SQL runs. SQL of the node itself has none.
 #[derive(Clone, Debug)]

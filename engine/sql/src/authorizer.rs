@@ -18,22 +18,21 @@ use std::sync::{Arc, Mutex};
 use column_names::ColumnNames;
 pub(super) use exposure::Exposure;
 pub(super) use policy::{KEY_TABLE, Policy, vacuum_into};
-use ringlite_replica::Error;
+use ringlite_changes::configuration::Command;
+use ringlite_runtime::lock;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::Error;
+use ringlite_types::pragmas::{Setting, Settings};
+use ringlite_users::Permissions;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, ffi};
 
 use super::access::{Allowed, Needs};
-use super::depth;
-use super::pragmas;
-use super::settings::{Setting, Settings};
 use super::statement::{CapturePragma, Control, Special};
 use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
-use ringlite_changes::configuration::Command;
-use ringlite_runtime::lock;
-use ringlite_users::Permissions;
+use super::{depth, pragmas};
 
 /// The number of actions between two checks whether the run must pause or stop. Most statements
 /// have fewer.

@@ -6,16 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::{
-    DatabaseId, Error,
-    request::{Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, Work, WriteTag},
-};
+use ringlite_replica::request::{MayWrite, Outcome, Ran};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{DatabaseId, Error, Executed, Reply, RequestId, SessionId, Work, WriteTag};
 use ringlite_vfs::Capture;
 
 use super::direct::Direct;
 use super::run::{Finished, Returned};
 use super::session::SqlSession;
-use super::settings::Settings;
 use super::workers::WorkerEvent;
 use super::{OffLoopRun, Sql, capture};
 

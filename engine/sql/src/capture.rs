@@ -15,8 +15,11 @@ use std::ffi::{CStr, CString, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_replica::{DatabaseId, Error, Result};
+use ringlite_changes::TRANSACTION_TABLE;
+use ringlite_changes::log::ChangeLog;
+use ringlite_changes::tables::{Captured, Queries};
 use ringlite_syntax::literal::quoted;
+use ringlite_types::{DatabaseId, Error, Result};
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
@@ -25,11 +28,8 @@ pub(super) use self::reserved_table::Table;
 use super::authorizer;
 use super::counts::Counts;
 use super::joint_commit::JointCommits;
-use super::settings::Environment;
 use super::statement::{InternalStatements, Statement};
-use ringlite_changes::TRANSACTION_TABLE;
-use ringlite_changes::log::ChangeLog;
-use ringlite_changes::tables::{Captured, Queries};
+use crate::Environment;
 
 /// The capture of one connection. It exists once one of its databases may have a change stream.
 pub(super) struct Recorder {

@@ -4,8 +4,8 @@
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ringlite_replica::request::SessionCounts;
 use ringlite_runtime::lock;
+use ringlite_types::SessionCounts;
 use rusqlite::{Connection, ffi};
 
 use super::functions::Callback;

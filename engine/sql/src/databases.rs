@@ -6,18 +6,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringlite_raft::LogIndex;
-use ringlite_replica::{
-    DatabaseEffect, DatabaseFile, DatabaseId, Error, Input, Obstacle, WrongFile,
-    deltas::Bases,
-    payload::{DatabaseChange, RestoreId},
-};
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::payload::{DatabaseChange, RestoreId};
+use ringlite_replica::deltas::Bases;
+use ringlite_replica::{DatabaseEffect, Input, Obstacle, WrongFile};
+use ringlite_runtime::database_mark;
+use ringlite_types::{DatabaseId, Error, LogIndex};
 use ringlite_vfs::{Backfill, CommitPoint, Database, PageSize, Reach, VfsError};
 use rustix::io::Errno;
 
 use super::restore::RestoreFile;
 use super::{PinnedPages, Sql, io_error};
-use ringlite_runtime::database_mark;
 
 /// How long a restart of a WAL waits for readers on other threads.
 const RESTART_WAIT: Duration = Duration::from_micros(500);

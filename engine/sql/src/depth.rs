@@ -33,7 +33,7 @@ use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 
 pub(crate) use allocator::warn_if_replaced;
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::{Connection, ffi};
 pub(crate) use text::{EXPRESSION_DEPTH_MAX, PARSER_DEPTH_MAX};
 

@@ -7,19 +7,17 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ringlite_replica::{
-    Error,
-    request::{Executed, Outcome, RecordedWork, SessionCounts, Work},
-    rows::{Column, RowBatch, Value},
-    writes::WriteId,
-};
+use ringlite_replica::request::Outcome;
 use ringlite_runtime::lock;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{
+    Column, Error, Executed, RecordedWork, RowBatch, SessionCounts, Value, Work, WriteId,
+};
 use rusqlite::ffi;
 
 use super::RunLimits;
 use super::reader::check_read;
 use super::session::{ExpectedParameters, Running, SqlSession, Stop};
-use super::settings::Settings;
 
 /// A session that moves between threads as a whole.
 struct Movable(Box<SqlSession>);

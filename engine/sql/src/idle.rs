@@ -6,8 +6,7 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::DatabaseId;
-use ringlite_replica::request::SessionId;
+use ringlite_types::{DatabaseId, SessionId};
 
 use crate::Sql;
 use crate::memory::{Charge, Consumer, Pressure};

@@ -5,8 +5,8 @@ use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ringlite_replica::Error;
 use ringlite_runtime::lock;
+use ringlite_types::Error;
 use ringlite_vfs::JointCommit;
 use rusqlite::{Connection, ffi};
 
@@ -277,8 +277,7 @@ fn has_lost_commit(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ringlite_raft::LogIndex;
-    use ringlite_replica::DatabaseId;
+    use ringlite_types::{DatabaseId, LogIndex};
     use ringlite_vfs::{Database, PageSize, Vfs, VfsOptions, create_database_file, first_page};
 
     use super::*;

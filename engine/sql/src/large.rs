@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use ringlite_replica::{DatabaseId, Input, Offer, payload::DatabaseChange};
+use ringlite_entries::payload::DatabaseChange;
+use ringlite_replica::{Input, Offer};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{PageBuffer, Staged, Verdict, VfsError};
 
 use super::watch::Waiting;
@@ -32,7 +34,7 @@ impl Sql {
             let Some(waiting) = run.stopper.watch.large_commit.take_offer() else {
                 continue;
             };
-            let database = DatabaseId(ringlite_raft::LogIndex(waiting.large.database().label()));
+            let database = DatabaseId(ringlite_types::LogIndex(waiting.large.database().label()));
             self.large.offers.insert(database, Arc::downgrade(&waiting));
             self.large.offers_made += 1;
             offers.push(Input::Offered(Offer {

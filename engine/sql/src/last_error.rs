@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, c_int};
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database, Refusal};
 use rusqlite::{Connection, ffi};
 

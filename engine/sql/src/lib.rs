@@ -22,6 +22,7 @@ mod counts;
 mod databases;
 pub mod depth;
 pub mod direct;
+mod environment;
 pub mod functions;
 mod idle;
 mod joint_commit;
@@ -40,8 +41,8 @@ mod run;
 mod schemas;
 mod scouts;
 mod session;
-pub mod settings;
 mod statement;
+pub mod statistics;
 mod subject;
 mod text_functions;
 mod turns;
@@ -59,37 +60,34 @@ use std::time::{Duration, Instant};
 pub use access::Access;
 use authorizer::Policy;
 use direct::Direct;
+pub use environment::Environment;
 pub use idle::LONG_IDLE_TIME;
 use large::Large;
 pub use limits::remove_default_heap_limit;
 pub use long_work::{Cancelled, LongWrite};
 pub use pinned_pages::{Hashing, PinnedPages};
 use restore::RestoreFile;
-use ringlite_raft::LogIndex;
-use ringlite_replica::{
-    DatabaseId, Error, ShardPlace,
-    payload::RestoreId,
-    request::{
-        MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId, SessionOptions,
-        StopReason, Work,
-    },
+use ringlite_entries::payload::RestoreId;
+use ringlite_replica::request::{MayWrite, Outcome, Ran, StopReason};
+use ringlite_types::{
+    DatabaseId, Error, LogIndex, RecordedWork, Reply, RequestId, SessionId, SessionOptions,
+    ShardPlace, Work,
 };
-use ringlite_statistics::Totals;
 use ringlite_users::Users;
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
 use schemas::SessionDatabase;
 pub use scouts::WaitingWrite;
-pub use session::ExpectedParameters;
-pub use session::managed_transaction_error;
+pub use session::{ExpectedParameters, managed_transaction_error};
 use session::{IdleSession, Pool, Session, SqlSession};
-use settings::Environment;
 pub use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
 pub use watch::cancellation::{is_cancelled, with_cancellation};
 use workers::ExclusiveStep;
+
+use crate::statistics::Totals;
 
 /// Whether SQLite was built with the pre-update hook, which change capture needs.
 pub const HAS_CAPTURE: bool = cfg!(capture);

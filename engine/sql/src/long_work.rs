@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Error, request::SessionId};
-use ringlite_statistics::{Postponed, RunningStatement};
+use ringlite_types::statistics::RunningStatement;
+use ringlite_types::{DatabaseId, Error, SessionId};
 
 use super::Sql;
 use super::schemas::SessionDatabase;
 use super::session::IdleSession;
 use super::verb::Verb;
 use super::watch::{Stopper, Watch};
+use crate::statistics::Postponed;
 
 /// The duration from which a transaction or a statement is reported.
 const LONG_TIME: Duration = Duration::from_secs(1);

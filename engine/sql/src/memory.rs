@@ -19,7 +19,7 @@ pub(crate) use account::{has_room_for, is_heap_exceeded};
 use admission::Admitted;
 use bytes::Bytes;
 pub use passwords::PasswordMemory;
-use ringlite_replica::{BusyReason, Error};
+use ringlite_types::{BusyReason, Error};
 pub use trimming::{count_for_trim, due_trim, set_trim};
 
 pub use crate::watch::allocations::reading_committed;

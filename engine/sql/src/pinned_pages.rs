@@ -3,10 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use ringlite_raft::LogIndex;
-use ringlite_replica::Error;
-use ringlite_replica::request::Digest;
 use ringlite_runtime::lock;
+use ringlite_types::{Digest, Error, LogIndex};
 use ringlite_vfs::{CommitPoint, Database, PageNumber, PageSize, StableCopy, VfsError};
 use xxhash_rust::xxh3::Xxh3;
 

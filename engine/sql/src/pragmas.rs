@@ -7,12 +7,13 @@
 //! effect, and an application written for plain SQLite can start. A PRAGMA that would not have its
 //! documented effect is rejected with the reason.
 
-use crate::limits::cache_bytes_max;
-use crate::settings::number;
 use ringlite_changes::configuration::{Command, DELIVERED};
 use ringlite_syntax::literal::quoted;
+use ringlite_types::pragmas::number;
 use ringlite_users::Permissions;
 use rusqlite::hooks::{AuthAction, AuthContext};
+
+use crate::limits::cache_bytes_max;
 
 /// The decision on a PRAGMA.
 #[derive(Clone, Debug, PartialEq, Eq)]

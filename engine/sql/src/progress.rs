@@ -4,14 +4,12 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{
-    Error,
-    request::{BatchProgress, Executed, Nanoseconds, StatementResult},
-    rows::{Column, ColumnKind, PackedRows, RowBatch, Value, ValueRef, join_declared_type},
-    varint::{put_number, take_number},
-};
-
 use ringlite_runtime::printable::shorten;
+use ringlite_types::varint::{put_number, take_number};
+use ringlite_types::{
+    BatchProgress, Column, ColumnKind, Error, Executed, Nanoseconds, PackedRows, RowBatch,
+    StatementResult, Value, ValueRef, join_declared_type,
+};
 
 /// The encoded rows of one write, with their column names, may be this long.
 const ROWS_BYTES_MAX: usize = 4 << 10;

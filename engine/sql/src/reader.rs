@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use ringlite_replica::{
-    DatabaseId, Error,
-    request::{Batch, Nanoseconds, Outcome, Reply, SessionOptions, StatementResult, StopReason},
-    rows::{RowBatch, Value},
+use ringlite_replica::request::{Outcome, StopReason};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::statistics::RunningStatement;
+use ringlite_types::{
+    Batch, DatabaseId, Error, Nanoseconds, Reply, RowBatch, SessionOptions, StatementResult, Value,
 };
-use ringlite_statistics::RunningStatement;
 use ringlite_vfs::Database;
 use rusqlite::ffi;
 
@@ -19,8 +19,8 @@ use super::direct::Direct;
 use super::schemas::SessionDatabase;
 pub use super::session::Spare;
 use super::session::{ExpectedParameters, Pool, Session, SqlSession, Stop, too_many_parameters};
-use super::settings::{Environment, Settings};
 use super::watch::Stopper;
+use crate::Environment;
 use crate::memory::{Pressure, Reservation};
 
 /// The read-only connections of a database, which see the committed view.

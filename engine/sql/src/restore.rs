@@ -9,10 +9,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use ringlite_replica::{DatabaseId, file_header, payload::RestoreId};
-use ringlite_vfs::{PageSumsBuilder, VfsError};
-
+use ringlite_entries::payload::RestoreId;
+use ringlite_replica::file_header;
 use ringlite_runtime::database_mark;
+use ringlite_types::DatabaseId;
+use ringlite_vfs::{PageSumsBuilder, VfsError};
 
 use super::io_error;
 
@@ -180,7 +181,7 @@ pub(super) fn remove_leftovers(directory: &Path) -> Result<(), VfsError> {
 
 #[cfg(test)]
 mod tests {
-    use ringlite_raft::LogIndex;
+    use ringlite_types::LogIndex;
     use ringlite_vfs::PageSize;
 
     use super::*;

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::request::{ConnectionState, Outcome, RequestId, StopReason, Work};
+use ringlite_replica::request::{ConnectionState, Outcome, StopReason};
+use ringlite_types::{RequestId, Work};
 use ringlite_vfs::{Missing, with_disk_wait};
 
 use super::coroutine::Stack;

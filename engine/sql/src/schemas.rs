@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, CString};
 
-use ringlite_replica::DatabaseId;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
 

@@ -7,10 +7,8 @@
 use std::ffi::CString;
 use std::sync::Arc;
 
-use ringlite_replica::DatabaseId;
-use ringlite_replica::request::{SessionId, Source, Work};
-use ringlite_replica::rows::Value;
 use ringlite_syntax::statement_text::looks_like_lone_write;
+use ringlite_types::{DatabaseId, SessionId, Source, Value, Work};
 use ringlite_vfs::{ColdRange, Database, Scout};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;

@@ -58,17 +58,15 @@ pub use pool::Spare;
 pub(super) use pool::{IdleSession, Pool};
 use read_validation::ReadValidation;
 use recording::Recording;
-use ringlite_replica::{
-    Error,
-    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionCounts, Work},
-};
+use ringlite_replica::request::{ConnectionState, Outcome};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, RecordedWork, Reply, SessionCounts, Work};
 use rusqlite::ffi;
 use statement_cache::Statements;
 pub(super) use value::Session;
 
 use super::counts;
 use super::schemas::SessionDatabase;
-use super::settings::Settings;
 use super::watch::Stopper;
 
 /// The number of rows, and of their bytes, between two checks whether the run must pause or stop.

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use calls::OpenCall;
 use inspection::{Inspection, RECOMPILATIONS_MAX};
 pub(super) use internal::InternalStatements;
-use ringlite_replica::{Error, rows::Column};
-use ringlite_statistics::Meter;
+use ringlite_types::{Column, Error};
+use ringlite_users::Permissions;
 use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};
@@ -30,7 +30,7 @@ use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::offload;
-use ringlite_users::Permissions;
+use crate::statistics::Meter;
 
 /// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

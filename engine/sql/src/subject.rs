@@ -1,9 +1,9 @@
 //! The setting or table that a statement acts on, where the session keeps track of it.
 
+use ringlite_types::pragmas::Setting;
 use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::pragmas;
-use super::settings::Setting;
 
 /// A table in one of the databases of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

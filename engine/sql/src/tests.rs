@@ -9,11 +9,8 @@ mod requests;
 mod schema;
 mod scouts;
 
-use ringlite_raft::LogIndex;
-use ringlite_replica::{
-    request::{MayWrite, RowLimit, SessionOptions, Source, StatementId},
-    rows::Value,
-};
+use ringlite_replica::request::MayWrite;
+use ringlite_types::{LogIndex, RowLimit, SessionOptions, Source, StatementId, Value};
 use ringlite_vfs::PageSize;
 
 use super::*;

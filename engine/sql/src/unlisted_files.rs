@@ -4,9 +4,9 @@ use std::collections::HashSet;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 
-use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseFile, DatabaseId};
+use ringlite_entries::DatabaseFile;
 use ringlite_runtime::set_aside::SetAside;
+use ringlite_types::{DatabaseId, LogIndex};
 use ringlite_vfs::{
     DATABASE_FILE_SUFFIXES, Database, VfsError, holds_data, is_companion, seems_to_match_checksums,
 };

@@ -1,6 +1,6 @@
 //! The kind of a writing statement. Unlike its SQL, it may be shown to other users.
 
-use ringlite_replica::{BusyReason, Error};
+use ringlite_types::{BusyReason, Error};
 use rusqlite::hooks::{AuthAction, AuthContext};
 
 macro_rules! verbs {

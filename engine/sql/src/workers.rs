@@ -7,7 +7,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{SessionId, StopReason};
+use ringlite_replica::request::StopReason;
+use ringlite_runtime::lock;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::machine::priority;
+use ringlite_types::SessionId;
 
 use super::LONG_RUNS_MAX;
 pub use super::limits::SQL_BYTES_MAX;
@@ -15,9 +19,6 @@ use super::limits::{heap_bytes, heap_limit};
 use super::run::{Paused, Resumed, Returned};
 use super::watch::allocations;
 use super::watch::thread_bound::ExclusionRequest;
-use ringlite_runtime::lock;
-use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::machine::priority;
 
 /// The time after which a waiting run gets the thread, so that no statement waits for the end of
 /// another.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ringlite_api::Database;
-use ringlite_replica::request::SessionOptions;
 use ringlite_session::ExclusiveSession;
-use ringlite_sql::settings::Settings;
+use ringlite_types::SessionOptions;
+use ringlite_types::pragmas::Settings;
 use rusqlite::ffi;
 use sqlx_core::Error;
 
@@ -100,10 +100,10 @@ impl Backend {
 }
 
 /// SQLite reports a missing database as `SQLITE_CANTOPEN`.
-fn opening_error(error: ringlite_replica::Error) -> Error {
+fn opening_error(error: ringlite_types::Error) -> Error {
     database_error(match error.code() {
         ffi::SQLITE_NOTFOUND => {
-            ringlite_replica::Error::misuse(ffi::SQLITE_CANTOPEN, error.to_string())
+            ringlite_types::Error::misuse(ffi::SQLITE_CANTOPEN, error.to_string())
         }
         _ => error,
     })

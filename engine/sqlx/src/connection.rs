@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use async_lock::OnceCell;
 use futures_core::future::BoxFuture;
 use futures_lite::future::block_on;
-use ringlite_replica::request::{Reply, Source, Work};
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Reply, Source, Work};
 use sqlx_core::Error;
 use sqlx_core::connection::{Connection, LogSettings};
 use sqlx_core::sql_str::SqlStr;
@@ -375,7 +375,7 @@ impl Connection for RingliteConnection {
             self.replied = Some(Instant::now());
         }
         match backend.session.is_lost() {
-            true => Err(database_error(ringlite_replica::Error::NotLeader {
+            true => Err(database_error(ringlite_types::Error::NotLeader {
                 leader: None,
             })),
             false => Ok(()),

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::request::{Reply, RowLimit, Source, Work};
-use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_types::{Reply, RowBatch, RowLimit, Source, Value, Work};
 use sqlx_core::connection::Connection as _;
 use sqlx_core::executor::Execute;
 use sqlx_core::logger::QueryLogger;

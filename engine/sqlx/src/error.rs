@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::error::Error as StdError;
 use std::fmt;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::ffi;
 use sqlx_core::error::{DatabaseError, ErrorKind};
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
 use futures_lite::{StreamExt as _, stream};
-use ringlite_replica::request::Work;
-use ringlite_replica::rows::Value;
 use ringlite_syntax::tokens::{is_one_of, tokens};
+use ringlite_types::{Value, Work};
 #[cfg(feature = "offline")]
 use sqlx_core::describe::Describe;
 use sqlx_core::executor::{Execute, Executor};

@@ -12,7 +12,7 @@ use async_lock::OnceCell;
 use log::LevelFilter;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ringlite_api::Database;
-use ringlite_replica::request::Work;
+use ringlite_types::Work;
 use sqlx_core::connection::{ConnectOptions, LogSettings};
 use sqlx_core::{Error, Url};
 use sqlx_sqlite::{SqliteAutoVacuum, SqliteLockingMode};

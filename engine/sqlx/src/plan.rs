@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::rows::Value;
 use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use ringlite_types::Value;
 use sqlx_core::Error;
 
 use crate::error::database_error;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_types::{RowBatch, Value};
 use sqlx_core::Error;
 use sqlx_core::column::{Column, ColumnIndex};
 use sqlx_core::row::Row;

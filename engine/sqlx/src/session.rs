@@ -1,11 +1,12 @@
 //! A session with sqlx's nested transactions. Level 1 is the transaction, and the others are
 //! savepoints.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use ringlite_replica::request::{Reply, Work};
 use ringlite_session::machine::transaction_aborted;
+use ringlite_types::{Reply, Work};
 use rusqlite::ffi;
 use sqlx_core::Error;
 use sqlx_core::sql_str::SqlStr;
@@ -57,7 +58,7 @@ impl Session {
     /// Whether the connection can run statements.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.is_broken.load(Relaxed) {
-            return Err(database_error(ringlite_replica::Error::Sqlite {
+            return Err(database_error(ringlite_types::Error::Sqlite {
                 code: ffi::SQLITE_ABORT_ROLLBACK,
                 message: "a rollback has failed on this connection: use another one".to_owned(),
             }));
@@ -157,7 +158,7 @@ impl Session {
     }
 
     /// The PRAGMAs that outlast a transaction.
-    pub(crate) fn settings(&self) -> ringlite_sql::settings::Settings {
+    pub(crate) fn settings(&self) -> ringlite_types::pragmas::Settings {
         let mut settings = self.backend().session.settings();
         settings.forget_transient();
         settings
@@ -169,7 +170,7 @@ impl Session {
     }
 
     /// Continues in a new session with these PRAGMAs.
-    pub(crate) fn replace(&self, settings: ringlite_sql::settings::Settings) {
+    pub(crate) fn replace(&self, settings: ringlite_types::pragmas::Settings) {
         let next = Arc::new(self.backend().fork(settings, |_| {}));
         *self.backend.write().unwrap_or_else(PoisonError::into_inner) = next;
     }
@@ -177,7 +178,7 @@ impl Session {
 
 fn is_misuse(error: &Error) -> bool {
     let inner = RingliteError::of(error).map(RingliteError::inner);
-    matches!(inner, Some(ringlite_replica::Error::Misuse { .. })) && !is_retryable(error)
+    matches!(inner, Some(ringlite_types::Error::Misuse { .. })) && !is_retryable(error)
 }
 
 fn savepoint(level: usize) -> String {

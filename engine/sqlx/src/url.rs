@@ -2,7 +2,8 @@
 //! SQLite driver.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use percent_encoding::percent_decode_str;
 use ringlite_session::Target;
@@ -206,7 +207,7 @@ fn with_port(host: &str) -> Result<String, String> {
         true => host.to_owned(),
         false => format!("{host}:{PORT_DEFAULT}"),
     };
-    match ringlite_replica::member::check_address(&address) {
+    match ringlite_types::check_address(&address) {
         Ok(()) => Ok(address),
         // It may be a part of a password.
         Err(_) => Err("a host is invalid: write HOST, HOST:PORT or [IPV6]:PORT".to_owned()),

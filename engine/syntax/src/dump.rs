@@ -7,8 +7,8 @@
 
 use std::io::{self, Write};
 
-use crate::rows::{RowBatch, Value};
 use data_encoding::HEXUPPER;
+use ringlite_types::{RowBatch, Value};
 
 use crate::dump_load::ROWIDS_KEPT;
 use crate::literal::{like_any, quoted, real_literal, text_literal};

@@ -11,8 +11,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::rows::Value;
 use data_encoding::HEXUPPER_PERMISSIVE;
+use ringlite_types::Value;
 
 use crate::literal::{quoted, text_literal};
 use crate::statement_text::first_keyword;

@@ -7,7 +7,6 @@ pub mod dump_load;
 pub mod literal;
 pub mod nesting;
 pub mod normalise;
-pub mod rows;
 pub mod script;
 pub mod script_file;
 pub mod statement_text;

@@ -9,19 +9,19 @@ use serde_json::Value;
 
 /// The packages of the workspace, lowest first. Each may depend on those before it.
 const CRATES: &[&str] = &[
+    "ringlite-ids",
+    "ringlite-functions",
     "ringlite-raft",
     "ringlite-vfs",
-    "ringlite-dqlite-files",
+    "ringlite-types",
     "ringlite-entries",
-    "ringlite-formation",
     "ringlite-syntax",
-    "ringlite-functions",
-    "ringlite-replica",
     "ringlite-users",
+    "ringlite-dqlite-files",
     "ringlite-runtime",
-    "ringlite-statistics",
-    "ringlite-changes",
+    "ringlite-replica",
     "ringlite-store",
+    "ringlite-changes",
     "ringlite-log",
     "ringlite-protocol",
     "ringlite-sql",
@@ -32,10 +32,10 @@ const CRATES: &[&str] = &[
     "ringlite-archive",
     "ringlite-api",
     "ringlite-http",
-    "ringlite-cli",
-    "ringlite",
     "ringlite-sqlx",
+    "ringlite-cli",
     "sqlx",
+    "ringlite",
     "ringlite-bindings",
     "ringlite-c",
     "ringlite-libdqlite",
@@ -46,7 +46,14 @@ const CRATES: &[&str] = &[
 ];
 
 /// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
-const LAYERS: &[&str] = &["version", "shard", "server", "startup", "local_cluster"];
+const LAYERS: &[&str] = &[
+    "version",
+    "replica_status",
+    "shard",
+    "server",
+    "startup",
+    "local_cluster",
+];
 
 /// The path of a module or item, such as `["sql", "session"]`.
 type Module = Vec<String>;

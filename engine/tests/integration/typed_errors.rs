@@ -8,7 +8,7 @@ use ringlite::rusqlite::ffi;
 use ringlite::{Client, Error};
 use ringlite_protocol::{BODY_BYTES_MAX, FrameHeader, PROTOCOL_VERSION, Request, Response};
 use ringlite_raft::NodeId;
-use ringlite_replica::{BusyReason, ErrorKind, NodeAddress};
+use ringlite_types::{BusyReason, ErrorKind, NodeAddress};
 
 use crate::embedded_cluster::Cluster;
 

@@ -15,12 +15,9 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 pub use passwords::{PasswordError, as_typed};
 pub use permissions::Permissions;
-use ringlite_replica::Error;
-use ringlite_replica::request::{Account, Principal};
-pub use setup::hash_password;
-pub use setup::{CREATE_TABLES, HashError};
-pub use table::{ANYBODY, HAS_TABLES, USERS_DATABASE};
-pub use table::{READ_ALL, Table};
+use ringlite_types::{Account, Error, Principal};
+pub use setup::{CREATE_TABLES, HashError, hash_password};
+pub use table::{ANYBODY, HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 
 use self::table::User;
 

@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 
-use ringlite_replica::rows::{RowBatch, Value};
+pub use ringlite_types::USERS_DATABASE;
+use ringlite_types::{RowBatch, Value};
 
 use super::Permissions;
-
-pub use ringlite_replica::USERS_DATABASE;
 
 /// The user, if it exists, whose permissions apply to clients that are anonymous or have an unknown
 /// name.

@@ -1,7 +1,7 @@
 //! The configurations in a log: the one at its base, and those of later entries.
 
+use crate::LogIndex;
 use crate::membership::Configuration;
-use crate::types::LogIndex;
 
 /// Never empty: the configuration as of the base is always known, even if it has no members.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use crate::config::ConfigError;
 use crate::entry::TermRun;
-use crate::types::{EntryId, LogIndex, Term};
+use crate::{EntryId, LogIndex, Term};
 
 /// Runs with increasing first indexes and terms. The first run starts at the base of the log, whose
 /// term is known although its entry is compacted, so there is always at least one.

@@ -1,8 +1,10 @@
-use super::*;
-use crate::entry::{EntryKind, TermRun};
-use crate::types::NodeId;
-use bytes::Bytes;
 use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::NodeId;
+use crate::entry::{EntryKind, TermRun};
 
 /// The term runs of a list of entries.
 fn runs_of(entries: &[Entry]) -> Vec<TermRun> {

@@ -5,10 +5,11 @@
 //! No count in a body causes an allocation that is out of proportion to the received bytes.
 //! Payloads are slices of the body, not copies.
 
+use bytes::{Buf, Bytes};
+
 use super::{AppendResult, Conflict, Message};
 use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
-use crate::types::{EntryId, LogIndex, Term};
-use bytes::{Buf, Bytes};
+use crate::{EntryId, LogIndex, Term};
 
 /// The version of the frame format. Frames of any other version are rejected.
 pub const FRAME_VERSION: u16 = 3;

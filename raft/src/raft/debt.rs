@@ -31,7 +31,7 @@
 //! intervenes (`ringlite recover`).
 
 use super::Raft;
-use crate::types::EntryId;
+use crate::EntryId;
 
 impl Raft {
     /// Whether this node may have acknowledged entries after `end`, the last entry of some log.

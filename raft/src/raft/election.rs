@@ -1,15 +1,15 @@
 //! Terms, votes and timers (Raft paper, 5.2; pre-vote and check-quorum: thesis, 9.6 and 6.2).
 
+use bytes::Bytes;
+
 use super::Raft;
 use super::lease::Lease;
 use crate::config::HardState;
 use crate::effect::TransferOutcome;
 use crate::entry::EntryKind;
 use crate::message::Message;
-use crate::quorum;
 use crate::status::Role;
-use crate::types::{EntryId, NodeId, Term};
-use bytes::Bytes;
+use crate::{EntryId, NodeId, Term, quorum};
 
 /// The range of ticks between two pre-votes of a follower whose connection to the leader was reset.
 const LOST_RETRY_TICKS: (u32, u32) = (2, 4);

@@ -6,7 +6,7 @@ use crate::log::{self, Offer};
 use crate::membership::Configuration;
 use crate::message::{AppendResult, Message};
 use crate::status::Role;
-use crate::types::{EntryId, LogIndex, NodeId, Term};
+use crate::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
     /// Follows the sender of an append or heartbeat, if it leads the current or a newer term.

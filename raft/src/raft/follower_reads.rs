@@ -4,17 +4,16 @@
 //! after the reads had arrived. If the sender and the leader are a quorum, as any two of three
 //! voters are, the leader therefore responds immediately. Otherwise the request waits for a round.
 
+use std::ops::Range;
+
 use super::Raft;
 use crate::effect::Effect;
-use crate::membership::MemberRole;
 use crate::message::Message;
 use crate::progress::Progress;
-use crate::quorum;
 use crate::random::SplitMix64;
 use crate::reads::Reader;
 use crate::status::Role;
-use crate::types::{EntryId, NodeId, Term};
-use std::ops::Range;
+use crate::{EntryId, MemberRole, NodeId, Term, quorum};
 
 #[derive(Clone, Debug)]
 pub(super) struct FollowerReads {

@@ -1,8 +1,8 @@
 //! Invariants that hold between two steps.
 
 use super::Raft;
+use crate::LogIndex;
 use crate::status::Role;
-use crate::types::LogIndex;
 
 impl Raft {
     /// Checks everything that must hold between two steps. Meant for tests and the simulator.

@@ -3,14 +3,11 @@
 use super::Raft;
 use crate::effect::Effect;
 use crate::entry::Entry;
-use crate::log;
-use crate::membership::MemberRole;
 use crate::message::{AppendResult, Conflict, Message};
 use crate::progress::Mode;
-use crate::quorum;
 use crate::reads::Reader;
 use crate::status::Role;
-use crate::types::{EntryId, LogIndex, NodeId, Term};
+use crate::{EntryId, LogIndex, MemberRole, NodeId, Term, log, quorum};
 
 impl Raft {
     /// Whether a follower's reply is for this leader in its current term. A newer term ends it.

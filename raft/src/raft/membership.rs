@@ -1,14 +1,15 @@
 //! Membership changes, one at a time. Each takes effect when it is appended (thesis, 4).
 
+use bytes::Bytes;
+
 use super::Raft;
 use crate::entry::EntryKind;
 use crate::error::{ChangeError, NotLeader, Unfit};
-use crate::membership::{Configuration, FormatLevel, MemberRole, MembershipChange};
+use crate::membership::{Configuration, MembershipChange};
 use crate::message::Message;
 use crate::progress::Progress;
 use crate::status::{Membership, PeerStatus, Role};
-use crate::types::{EntryId, LogIndex, NodeId};
-use bytes::Bytes;
+use crate::{EntryId, FormatLevel, LogIndex, MemberRole, NodeId};
 
 impl Raft {
     /// The configuration in effect: the newest one in this node's log, committed or not.

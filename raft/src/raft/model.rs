@@ -10,18 +10,20 @@
 //!   and late writes);
 //! - a node may crash and restart between any two steps, and then loses its commit index.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use bytes::Bytes;
+use stateright::{Checker, Model, Property};
+
 use super::Raft;
 use crate::config::{Config, HardState, RestoredLog};
 use crate::effect::{Effect, Input};
 use crate::entry::{Entry, EntryKind, TermRun};
-use crate::membership::{MemberRole, MembershipChange};
+use crate::membership::MembershipChange;
 use crate::message::{Message, codec};
 use crate::status::Role;
-use crate::types::{LogIndex, NodeId, Term};
-use bytes::Bytes;
-use stateright::{Checker, Model, Property};
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use crate::{LogIndex, MemberRole, NodeId, Term};
 
 /// The name of the safety property.
 const SAFE: &str = "no safety property is violated";

@@ -9,10 +9,9 @@ use super::Raft;
 use crate::effect::Effect;
 use crate::entry::Entry;
 use crate::log::entry_bytes;
-use crate::membership::MemberRole;
 use crate::message::Message;
 use crate::progress::{Mode, Progress};
-use crate::types::{LogIndex, NodeId};
+use crate::{LogIndex, MemberRole, NodeId};
 
 impl Raft {
     /// Starts a new round of heartbeats, if a tick or a read needs one.

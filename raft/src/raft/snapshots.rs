@@ -6,7 +6,7 @@ use crate::error::InstallError;
 use crate::membership::Configuration;
 use crate::progress::{Mode, Progress};
 use crate::status::Role;
-use crate::types::{EntryId, LogIndex, NodeId};
+use crate::{EntryId, LogIndex, NodeId};
 
 impl Raft {
     /// Starts the installation of a snapshot that ends at `base`. If it succeeds, this node accepts

@@ -5,7 +5,7 @@ use crate::effect::{Effect, TransferOutcome};
 use crate::error::{NotLeader, TransferError};
 use crate::message::Message;
 use crate::status::Role;
-use crate::types::{LogIndex, NodeId, Term};
+use crate::{LogIndex, NodeId, Term};
 
 /// A leadership transfer in progress (thesis, 3.10).
 #[derive(Clone, Copy, Debug, Hash)]

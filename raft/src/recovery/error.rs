@@ -1,7 +1,7 @@
 //! The errors of log recovery.
 
 use crate::record::RecordIdentity;
-use crate::types::{EntryId, LogIndex, Term};
+use crate::{EntryId, LogIndex, Term};
 
 /// The proof that a corrupt or missing record was once durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,12 +1,13 @@
 //! Scans one segment for its consecutive records, and for any intact headers after them.
 
+use std::fmt;
+
 use super::error::RecoveryError;
 use crate::record::{
     RECORD_ALIGN, RecordError, RecordHeader, RecordIdentity, RecordPlace, decode_header,
     decode_record, record_bytes,
 };
-use crate::types::{EntryId, LogIndex, Term};
-use std::fmt;
+use crate::{EntryId, LogIndex, Term};
 
 /// Why the records of a segment stop although more was written to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

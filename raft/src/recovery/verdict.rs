@@ -21,7 +21,7 @@
 use super::error::Evidence;
 use super::{DurableMark, SegmentScan};
 use crate::record::RecordHeader;
-use crate::types::{EntryId, LogIndex};
+use crate::{EntryId, LogIndex};
 
 /// The position at which the records of a segment end.
 #[derive(Clone, Copy, Debug)]

@@ -5,12 +5,11 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
+use ringlite_entries::payload;
+use ringlite_entries::payload::{DatabaseChange, DigestStep, PageChange, Section, encode_pages};
 use ringlite_raft::{LogIndex, Message, Term};
-use ringlite_replica::DatabaseId;
 use ringlite_replica::deltas::{Delta, DeltaMessage, encode};
-use ringlite_replica::payload::{
-    self, DatabaseChange, DigestStep, PageChange, Section, encode_pages,
-};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
 fuzz_target!(|data: &[u8]| {

@@ -2,9 +2,9 @@
 //! and again. It sees everything, and only cuts links, holds processes up, kills and starts them,
 //! and damages what may be damaged.
 
+use ringlite_entries::Member;
 use ringlite_raft::{MemberRole, Role};
 use ringlite_replica::Status;
-use ringlite_replica::member::Member;
 use ringlite_replica::request::MemberRequest;
 
 use super::clock::TICK;

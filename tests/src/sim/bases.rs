@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ringlite::internals::sql::Sql;
-use ringlite_replica::DatabaseId;
 use ringlite_replica::deltas::{BasePage, Bases, Reader};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{Page, PageNumber, Reach};
 
 use super::random::Random;

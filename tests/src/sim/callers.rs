@@ -5,9 +5,12 @@ mod caller;
 mod link;
 mod program;
 
+use caller::{Caller, World};
+use program::{ALL_ROWS, DATABASE, SCHEMA};
 use ringlite::{Result, Value};
 use ringlite_replica::Input;
-use ringlite_replica::request::{Reply, Request, RequestId, TransactionState, Work};
+use ringlite_replica::request::Request;
+use ringlite_types::{Reply, RequestId, TransactionState, Work};
 
 use super::clock::TICK;
 use super::cluster::Cluster;
@@ -16,8 +19,6 @@ use super::operation::{query, rows_of, text};
 use super::random::Random;
 use super::settings::{Mode, Settings};
 use super::tally::{Kind, Tally};
-use caller::{Caller, World};
-use program::{ALL_ROWS, DATABASE, SCHEMA};
 
 /// The sessions of these callers.
 pub(super) const SESSIONS: std::ops::Range<u64> = 1 << 30..1 << 31;

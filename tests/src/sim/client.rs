@@ -2,7 +2,8 @@
 
 use ringlite::{Error, Result};
 use ringlite_raft::NodeId;
-use ringlite_replica::request::{Reply, Request, RequestId, SessionId};
+use ringlite_replica::request::Request;
+use ringlite_types::{Reply, RequestId, SessionId};
 use rusqlite::ffi;
 
 use super::operation::{FLEETING, Operation, Progress, RESTORED, Role};
@@ -56,7 +57,7 @@ impl Client {
         self.operation.is_none()
     }
 
-    pub(crate) fn options(&self) -> ringlite_replica::request::SessionOptions {
+    pub(crate) fn options(&self) -> ringlite_types::SessionOptions {
         self.operation
             .as_ref()
             .map(|operation| operation.options)

@@ -8,7 +8,7 @@ use ringlite_raft::{
     AppendResult, Configuration, EntryKind, LogIndex, MemberRole, Message, NodeId, Role as RaftRole,
 };
 use ringlite_replica::Input;
-use ringlite_replica::request::{Reply, RequestId, SessionId};
+use ringlite_types::{Reply, RequestId, SessionId};
 use tempfile::TempDir;
 
 use super::callers::{self, Callers};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringlite_formation::comparison::{Decision, Report, decide};
+use ringlite_raft::formation::comparison::{Decision, Report, decide};
 use ringlite_raft::{EntryId, LogIndex, NodeId, Term};
 
 use super::random::Random;

@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use ringlite::{Error, Result, Value};
 use ringlite_raft::FormatLevel;
 use ringlite_replica::Input;
-use ringlite_replica::request::{
-    Attempt, Reply, Request, RequestId, SessionId, SessionOptions, Work,
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    Attempt, PendingWrite, Reply, RequestId, SessionId, SessionOptions, Work, WriteIds,
 };
-use ringlite_replica::writes::{PendingWrite, WriteIds};
+use writes::{DATABASES, SCHEMA, Shape, Write};
 
 use super::cluster::Cluster;
 use super::operation::{query, rows_of, text};
 use super::random::Random;
 use super::settings::{Mode, Settings};
 use super::tally::Kind;
-use writes::{DATABASES, SCHEMA, Shape, Write};
 
 /// The sessions of these clients.
 pub(super) const SESSIONS: std::ops::Range<u64> = 1 << 31..1 << 32;

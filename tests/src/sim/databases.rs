@@ -5,9 +5,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite::internals::sql::Sql;
+use ringlite_entries::DatabaseFile;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseEffect, DatabaseFile, DatabaseId, Input, Obstacle};
+use ringlite_replica::{DatabaseEffect, Input, Obstacle};
 use ringlite_runtime::database_mark;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{Backfill, CommitPoint, Reach, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};

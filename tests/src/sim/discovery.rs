@@ -1,7 +1,7 @@
 //! Nodes that know only a name become one cluster: in any order of starts, with crashes, new
 //! addresses, lost and late answers, and a name server that tells each of them something else.
 
-use ringlite_formation::discovery::{Answer, Decision, Newcomer, Pledge, Seeker};
+use ringlite_raft::formation::discovery::{Answer, Decision, Newcomer, Pledge, Seeker};
 
 use super::random::Random;
 use super::tally::{Kind, Tally};

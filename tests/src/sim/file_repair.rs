@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Input, RepairSource};
+use ringlite_replica::{Input, RepairSource};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{FileCheck, PageNumber};
 
 use super::cluster::Cluster;

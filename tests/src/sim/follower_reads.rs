@@ -2,7 +2,8 @@
 
 use ringlite::Result;
 use ringlite_replica::Input;
-use ringlite_replica::request::{Reply, Request, RequestId, SessionOptions};
+use ringlite_replica::request::Request;
+use ringlite_types::{Reply, RequestId, SessionOptions};
 
 use super::cluster::Cluster;
 use super::tally::Kind;

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringlite::internals::snapshot_stream::Position;
 use ringlite::{Error, Result, Value};
 use ringlite_raft::{EntryKind, LogIndex};
-use ringlite_replica::request::{Digest, Reply, Request, RequestId, SessionId, SessionOptions};
+use ringlite_replica::request::Request;
 use ringlite_replica::{Input, Status};
+use ringlite_types::{Digest, Reply, RequestId, SessionId, SessionOptions};
 
 use super::client::Client;
 use super::clock::TICK;
@@ -133,7 +134,7 @@ impl Cluster {
 
     pub(super) fn create_schema(&mut self) {
         for database in 0..DATABASES {
-            let work = ringlite_replica::request::Work::Execute(text(SCHEMA));
+            let work = ringlite_types::Work::Execute(text(SCHEMA));
             self.ask_until_answered(&format!("db{database}"), &Request::Sql(work));
         }
     }
@@ -226,7 +227,7 @@ impl Cluster {
         let token = self.oracle.token();
         let row = UNCONTESTED + token;
         let sql = format!("INSERT INTO item VALUES ({row}, {token}) ON CONFLICT DO NOTHING");
-        let work = ringlite_replica::request::Work::Execute(text(sql));
+        let work = ringlite_types::Work::Execute(text(sql));
         self.ask_until_answered("db0", &Request::Sql(work));
         self.oracle.acknowledge(token);
     }
@@ -351,7 +352,7 @@ impl Cluster {
         let name = format!("db{database}");
         let fresh = self.oracle.token();
         let sql = format!("INSERT INTO item VALUES ({fresh}, {fresh}) ON CONFLICT DO NOTHING");
-        let work = ringlite_replica::request::Work::Execute(text(sql));
+        let work = ringlite_types::Work::Execute(text(sql));
         self.ask_until_answered(&name, &Request::Sql(work));
         self.oracle.acknowledge(fresh);
         self.check_soundness(&name);

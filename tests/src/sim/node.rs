@@ -6,16 +6,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
+use ringlite_entries::{Member, SnapshotHead, SnapshotOutcome};
 use ringlite_raft::{Configuration, FormatLevel, HardState, LogIndex, MemberRole, Message, NodeId};
 use ringlite_replica::deltas::Bases;
-use ringlite_replica::member::Member;
-use ringlite_replica::request::{
-    Replied, Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
+use ringlite_replica::request::{Replied, Request};
+use ringlite_replica::{Config, DatabaseEffect, Driver, Effect, Input, Replica, Step};
+use ringlite_types::{
+    Error, NodeAddress, Reply, RequestId, SessionId, SessionOptions, TransactionState,
 };
-use ringlite_replica::{
-    Config, DatabaseEffect, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead,
-    SnapshotOutcome, Step,
-};
+use runs::{Away, Return};
 
 use super::bases::BaseFaults;
 use super::clock::Clock;
@@ -31,7 +30,6 @@ use super::sqlite;
 use super::tally::{Kind, Tally};
 use super::threads::{Read, Threads};
 use super::told_log::{Appended, ToldLog};
-use runs::{Away, Return};
 
 /// A request to read entries, under way.
 struct Reading {

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use ringlite::{Error, Result};
 use ringlite_raft::NodeId;
 use ringlite_replica::Input;
-use ringlite_replica::request::{
-    MemberRequest, Reply, Request, RequestId, SessionId, SessionOptions, Work,
-};
+use ringlite_replica::request::{MemberRequest, Request};
+use ringlite_types::{Reply, RequestId, SessionId, SessionOptions, Work};
 
 use super::clock::TICK;
 use super::cluster::Cluster;
@@ -274,9 +273,8 @@ impl Cluster {
         let process = self.nodes[at].process.as_ref();
         let members = process.map(|process| process.replica().members());
         let members = members.unwrap_or_default();
-        let is_voter = |member: &&ringlite_replica::member::Member| {
-            member.role == ringlite_raft::MemberRole::Voter
-        };
+        let is_voter =
+            |member: &&ringlite_entries::Member| member.role == ringlite_raft::MemberRole::Voter;
         members.iter().filter(is_voter).count()
     }
 

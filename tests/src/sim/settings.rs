@@ -1,7 +1,8 @@
 //! What differs from run to run: everything here is drawn from the seed.
 
+use ringlite_entries::RoleTargets;
 use ringlite_raft::FormatLevel;
-use ringlite_replica::{Config, RoleTargets};
+use ringlite_replica::Config;
 
 use super::adversary::Scheme;
 use super::node::Identity;

@@ -8,8 +8,9 @@ use std::time::Duration;
 use ringlite::internals::snapshot_stream::{
     Arrival, BLOCKS_AHEAD_MAX, Departure, Frame, Position, Progress,
 };
+use ringlite_entries::{SnapshotHead, SnapshotOutcome};
 use ringlite_raft::LogIndex;
-use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
+use ringlite_replica::Input;
 
 use super::cluster::{Cluster, DIGESTED};
 use super::tally::Kind;

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use ringlite::internals::sql::{BorrowedConnection, Reader, Returned, RunLimits, WorkerEvent};
 use ringlite::{Result, RowBatch};
-use ringlite_replica::request::{
-    Executed, Reply, Request, RequestId, RowLimit, Source, Work, WriteTag,
-};
-use ringlite_replica::{DatabaseId, Replica};
+use ringlite_replica::Replica;
+use ringlite_replica::request::Request;
+use ringlite_types::{DatabaseId, Executed, Reply, RequestId, RowLimit, Source, Work, WriteTag};
 
 use super::clock::Clock;
 use super::databases::Databases;

@@ -1,8 +1,9 @@
 //! Upgrades under the storm. From a level that is served, any start may be the first one of the
 //! next version. From an older level, all nodes are stopped for it.
 
+use ringlite_entries::Member;
 use ringlite_raft::{FormatLevel, NodeId};
-use ringlite_replica::{Input, member::Member};
+use ringlite_replica::Input;
 
 use super::cluster::Cluster;
 use super::invariants::format_level;

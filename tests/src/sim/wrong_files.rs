@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use ringlite_replica::{DatabaseId, Input};
+use ringlite_replica::Input;
+use ringlite_types::DatabaseId;
 
 use super::clock::TICK;
 use super::cluster::Cluster;

@@ -117,7 +117,7 @@ fn a_manifest_of_another_shard_or_cluster_does_not_replace_the_right_copy() {
     }
     foreign.stop(0);
     let path = |nodes: &Nodes, database| {
-        let shard = ringlite_replica::shard_of(database, 2);
+        let shard = ringlite_types::shard_of(database, 2);
         nodes.nodes[0]
             .data
             .join(format!("shard-{shard}/manifest.a"))

@@ -44,8 +44,8 @@ fn assert_fenced(address: &str) {
 #[test]
 fn it_rejects_writes_until_an_operator_decides() {
     assert_ne!(
-        ringlite_replica::shard_of(DATABASES[0], 2),
-        ringlite_replica::shard_of(DATABASES[1], 2)
+        ringlite_types::shard_of(DATABASES[0], 2),
+        ringlite_types::shard_of(DATABASES[1], 2)
     );
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--shards", "2"]);

@@ -7,7 +7,8 @@ use std::time::Duration;
 use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::NodeError;
 use ringlite_protocol::DatabaseEntry;
-use ringlite_replica::{NodeAddress, Result, Status};
+use ringlite_replica::Status;
+use ringlite_types::{NodeAddress, Result};
 
 use super::{Node, NodeBuilder};
 use crate::Database;

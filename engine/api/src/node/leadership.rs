@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use event_listener::{EventListener, Listener as _};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::deadline;
+use ringlite_types::{Error, Result};
 
 use super::Node;
 use crate::on_thread::on_thread;

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use ringlite_replica::{Error, Result};
 use ringlite_syntax::tokens::tokens;
+use ringlite_types::{Error, Result};
 
 /// As many as SQLite allows by itself.
 const PARAMETERS_MAX: usize = 32_766;

@@ -1,6 +1,6 @@
 //! The `params!` macro, and the conversions that it uses, none of which can fail.
 
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 /// A type that [`params!`](crate::params) accepts.
 pub trait ToValue {

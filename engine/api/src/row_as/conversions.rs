@@ -7,7 +7,7 @@
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 use serde_json::{Value as Json, json};
 
 /// No timestamp is longer.

@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ringlite_replica::rows::{Column, ColumnKind};
-use serde::{Deserialize, de::DeserializeOwned};
+use ringlite_types::{Column, ColumnKind};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::Rows;
@@ -14,7 +15,7 @@ fn row(columns: &[(&str, Value)]) -> Rows {
         kind: ColumnKind::Plain,
         declared_type: None,
     };
-    Rows::new(ringlite_replica::rows::RowBatch {
+    Rows::new(ringlite_types::RowBatch {
         columns: names.into_iter().map(column).collect(),
         rows: vec![values],
         complete: true,

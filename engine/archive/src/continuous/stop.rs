@@ -7,8 +7,8 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
-use ringlite_raft::MemberRole;
 use ringlite_replica::MemberStatus;
+use ringlite_types::MemberRole;
 
 use super::context::Context;
 

@@ -11,9 +11,8 @@ use futures_lite::future::{block_on, or};
 use ringlite_node::shard::backup::{PinRequest, PinnedShard};
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::startup::NodeHandle;
-use ringlite_raft::LogIndex;
-use ringlite_replica::DatabaseId;
 use ringlite_runtime::boot_clock::uptime;
+use ringlite_types::{DatabaseId, LogIndex};
 use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 
 use super::claim::{Claimant, GRACE_PERIOD};

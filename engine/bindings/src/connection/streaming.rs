@@ -2,7 +2,7 @@
 
 use ringlite::{RowBatch, Value};
 use ringlite_api::StatementText;
-use ringlite_replica::request::{Reply, RowLimit, Source, Work};
+use ringlite_types::{Reply, RowLimit, Source, Work};
 
 use super::{Connection, check_count};
 use crate::{Error, Result, Waiting};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 /// A row of the demo: which client wrote it, and which of its rows it is.
 pub(super) type RowKey = (i64, i64);

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 use super::layout::Layout;
 use super::options::{Options, Type};

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::io::{self, BufRead};
 
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 

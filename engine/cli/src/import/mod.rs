@@ -27,7 +27,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser};
 use options::Options;
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 use source::Source;
 use target::Target;
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 /// A unit has at most so many characters.
 const UNIT_CHARACTERS_MAX: usize = 6;

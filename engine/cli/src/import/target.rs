@@ -1,7 +1,7 @@
 //! The target table of an import.
 
-use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::{quoted, text_literal};
+use ringlite_types::Value;
 
 use super::options::Type;
 use super::{ImportError, Result, shown, typed};

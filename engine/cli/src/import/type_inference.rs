@@ -5,7 +5,7 @@
 //! be read in two ways. Anything else is text.
 
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 use super::date::{self, ORDERS, Order, Written};
 use super::number::{self, Form, Mark, Number};

@@ -1,4 +1,4 @@
-use ringlite_replica::rows::ColumnKind;
+use ringlite_types::ColumnKind;
 
 use super::*;
 

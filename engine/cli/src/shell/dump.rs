@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 
-use ringlite_replica::rows::RowBatch;
 use ringlite_syntax::dump::{self, Snapshot};
+use ringlite_types::RowBatch;
 
 use super::session::{Session, StatementError};
 

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use ringlite_client::ClientOptions;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{all_tokens, is_blank};
+use ringlite_types::Value;
 use rusqlite::ffi;
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::highlight::{CmdKind, Highlighter};
-use rustyline::{Context, Helper, hint::Hinter, validate::Validator};
+use rustyline::hint::Hinter;
+use rustyline::validate::Validator;
+use rustyline::{Context, Helper};
 
 use super::command::list::COMMANDS;
 use crate::output::Format;

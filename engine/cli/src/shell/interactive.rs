@@ -1,27 +1,26 @@
 //! The interactive mode of the shell.
 
-use std::{
-    fmt::Display,
-    fs,
-    io::stdin,
-    mem::take,
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::fmt::Display;
+use std::fs;
+use std::io::stdin;
+use std::mem::take;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::rows::Value;
 use ringlite_syntax::script::Script;
+use ringlite_types::Value;
 use rustix::termios::{QueueSelector, tcflush};
 use rustyline::config::Configurer as _;
-use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
+use rustyline::error::ReadlineError;
+use rustyline::history::FileHistory;
+use rustyline::{ColorMode, CompletionType, Config};
 
-use super::{
-    Shell, ShellError, command,
-    editor::Assistant,
-    session::{Printed, Session, StatementError, unless_rolled_back},
-};
-use crate::{output::report, rows, tell};
+use super::editor::Assistant;
+use super::session::{Printed, Session, StatementError, unless_rolled_back};
+use super::{Shell, ShellError, command};
+use crate::output::report;
+use crate::{rows, tell};
 
 type Editor = rustyline::Editor<Assistant, FileHistory>;
 

@@ -5,8 +5,8 @@ use std::io::Write;
 
 use ringlite_api::StatementText;
 use ringlite_client::ClientError;
-use ringlite_replica::rows::Value;
 use ringlite_syntax::tokens::tokens;
+use ringlite_types::Value;
 
 use super::command::CommandError;
 use super::session::{Session, StatementError};

@@ -7,11 +7,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use ringlite_replica::rows::Value;
 use ringlite_syntax::dump_load::{DumpLoader, SQL_BYTES_MAX, Step, merge_inserts};
 use ringlite_syntax::script_file::{Piece, Statement};
 use ringlite_syntax::statement_text::may_return_written;
 use ringlite_syntax::tokens::tokens;
+use ringlite_types::Value;
 
 use super::command::{self, Next};
 use super::session::StatementError;

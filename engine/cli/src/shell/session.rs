@@ -1,20 +1,18 @@
 //! Statements on a connection that follows the leader.
 
-use std::{
-    io::{self, Write},
-    ops::ControlFlow,
-    sync::Arc,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::io::{self, Write};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError};
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::CODE_STATE_LOST;
-use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_session::{ClientSession, RequestFailure};
 use ringlite_syntax::statement_text::may_return_written;
-use signal_hook::{consts::SIGINT, iterator::Signals};
+use ringlite_types::{CODE_STATE_LOST, RowBatch, Value};
+use signal_hook::consts::SIGINT;
+use signal_hook::iterator::Signals;
 
 use crate::INTERRUPTED_STATUS;
 use crate::output::Format;

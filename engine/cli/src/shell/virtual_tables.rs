@@ -5,10 +5,10 @@
 //! other virtual table adopts its shadow tables as they are. So does an index of external content
 //! if the user may, because it need not have the same text as its content.
 
-use ringlite_replica::rows::Value;
 use ringlite_syntax::dump_load::VirtualTable;
 use ringlite_syntax::literal::{like_any, quoted, text_literal};
 use ringlite_syntax::virtual_table::{Content, Module, shadow_pattern, shadows, sizes};
+use ringlite_types::Value;
 
 use super::ShellError;
 use super::session::{Session, StatementError};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use data_encoding::BASE64;
 use ringlite_changes::{ChangedRow, put_value};
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

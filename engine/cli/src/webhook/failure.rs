@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ringlite_replica::{Error, ErrorKind};
+use ringlite_types::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
 pub(super) type Result<T> = std::result::Result<T, Failure>;

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ringlite_changes::{Change, ChangeCursor, ChangedTable};
-use ringlite_replica::rows::Value;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_syntax::table_change::TableChange;
+use ringlite_types::Value;
 use ringlite_vfs::Disk;
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension as _, params};

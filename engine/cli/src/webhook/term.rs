@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use ringlite_changes::ChangeCursor;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_replica::Error;
 use ringlite_session::{
     ChangeReader, ChangeStart, Router, ShardClient, StreamProgress, WatchedDatabase,
 };
 use ringlite_syntax::literal::quoted;
+use ringlite_types::Error;
 use serde_json::json;
 use tempfile::SpooledTempFile;
 

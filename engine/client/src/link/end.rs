@@ -1,7 +1,7 @@
 //! The end of a link that sends the requests: a follower, or a client without a node.
 
 use ringlite_protocol::link::Link;
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 /// What a [`LinkSession`](super::LinkSession) needs from the owner of its link.
 pub trait LinkEnd: Send + Sync {

@@ -19,7 +19,7 @@ pub enum DeltaError {
 /// # Errors
 /// It is truncated or too large.
 pub fn take_number<T: TryFrom<u64>>(from: &mut &[u8]) -> Result<T, DeltaError> {
-    crate::varint::take_number(from).ok_or(DeltaError::Malformed)
+    ringlite_types::varint::take_number(from).ok_or(DeltaError::Malformed)
 }
 
 /// Splits off the next bytes.

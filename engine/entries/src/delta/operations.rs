@@ -3,8 +3,9 @@
 //! The bases of a section's pages form one dictionary, in the order of the pages. A copy names its
 //! source by its *shift*: the distance from the same offset in the page's own base.
 
+use ringlite_types::varint::put_number;
+
 use super::fields::{DeltaError, require, take_bytes, take_number};
-use crate::varint::put_number;
 
 const LITERAL: u64 = 0;
 /// A copy with shift 0.

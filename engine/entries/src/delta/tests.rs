@@ -4,10 +4,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{Page, PageNumber, PageSize, Reach, Vfs, VfsOptions};
 
 use super::*;
-use crate::DatabaseId;
 use crate::payload::{self, DatabaseChange, Section};
 
 const DATABASE: DatabaseId = DatabaseId(LogIndex(7));

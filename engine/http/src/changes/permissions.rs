@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use ringlite_node::shard::handles::Shards;
-use ringlite_replica::{Error, Result, shard_of};
 use ringlite_runtime::executor;
+use ringlite_types::{Error, Result, shard_of};
 use ringlite_users::USERS_DATABASE;
 
 use super::super::requests::POLL_INTERVAL;

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ringlite_replica::request::SessionCounts;
+use ringlite_types::SessionCounts;
 
 use super::errors::Problem;
 

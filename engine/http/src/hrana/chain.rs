@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use ringlite_api::StatementKind;
-use ringlite_replica::request::{Batch, BatchUse};
 use ringlite_session::BatchMemory;
+use ringlite_types::{Batch, BatchUse};
 
 use super::prepared::{Prepared, Scope};
 

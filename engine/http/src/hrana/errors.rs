@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use hyper::StatusCode;
-use ringlite_replica::{Error, ErrorKind};
 use ringlite_sql::memory::Exhausted;
+use ringlite_types::{Error, ErrorKind};
 use rusqlite::ffi;
 use serde_json::json;
 

@@ -4,13 +4,12 @@ use std::iter::{repeat_n, repeat_with};
 use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::request::{Batch, BatchUse, Executed, Nanoseconds, StatementResult};
-use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
 use ringlite_sql::memory::{Exhausted, Reservation, has_room_for_statement, large_budget_bytes};
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Batch, BatchUse, Error, ErrorKind, Executed, Nanoseconds, StatementResult};
 
 use super::chain::Chain;
 use super::errors::Problem;

@@ -9,9 +9,9 @@ use futures_lite::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Body as _;
-use ringlite_replica::Error;
 use ringlite_runtime::executor;
 use ringlite_session::{Failure, WriteId};
+use ringlite_types::Error;
 use serde_json::json;
 
 use super::Call;

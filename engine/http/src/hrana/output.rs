@@ -1,6 +1,6 @@
 //! Writes the responses to pipelines and cursors.
 
-use ringlite_replica::rows::{PackedRows, ValueRef};
+use ringlite_types::{PackedRows, ValueRef};
 
 use super::baton::Baton;
 use super::errors::Problem;

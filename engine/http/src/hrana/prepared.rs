@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, BatchStatement, BatchUse, Nanoseconds, StatementResult};
-use ringlite_replica::rows::{PackedRows, Value};
 use ringlite_runtime::executor;
 use ringlite_session::BatchMemory;
 use ringlite_sql::memory::Reservation;
 use ringlite_syntax::statement_text::{ends_transaction, first_keyword, is_script};
 use ringlite_syntax::tokens::{is_one_of, tokens};
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, Error, Nanoseconds, PackedRows, StatementResult, Value,
+};
 
 use super::errors::Problem;
 use super::request::{NamedArgument, Statement};

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64_NOPAD;
-use ringlite_replica::rows::Value;
 use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
+use ringlite_types::Value;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

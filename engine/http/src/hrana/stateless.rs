@@ -7,9 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringlite_api::StatementKind;
-use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, BatchUse, SessionCounts, StatementResult};
 use ringlite_session::{BatchMemory, BatchResults, only_selects};
+use ringlite_types::{Batch, BatchUse, Error, SessionCounts, StatementResult};
 
 use super::execution::{Answer, done};
 use super::prepared::{Outcome, Prepared, Scope};

@@ -8,11 +8,10 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{Account, SessionCounts};
-use ringlite_runtime::executor;
-use ringlite_runtime::lock;
+use ringlite_runtime::{executor, lock};
 use ringlite_session::StreamSession;
 use ringlite_sql::memory::{Charge, Consumer};
+use ringlite_types::{Account, SessionCounts};
 use ringlite_users::{Permissions, Users};
 use rustix::rand::{GetRandomFlags, getrandom};
 

@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
-use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, request::BatchUse};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{self, HEAP_IN_USE, HEAP_PARTLY_IN_USE, NO_ROOM_FOR_SESSION};
+use ringlite_types::{BatchUse, CODE_OUTCOME_UNKNOWN, Error};
 use rusqlite::ffi;
 
 use super::super::parameters::Parameters;
-use super::super::relay::Forwardable;
-use super::super::relay::ProbeFirst;
+use super::super::relay::{Forwardable, ProbeFirst};
 use super::super::requests::RequestContext;
 use super::super::responses::{Body, Response, plain};
 use super::super::{Http, merging, queries};
@@ -297,7 +296,8 @@ async fn text_after(marker: &[u8], mut body: Body) -> Option<Option<String>> {
 
 #[cfg(test)]
 mod tests {
-    use futures_lite::{future::block_on, stream};
+    use futures_lite::future::block_on;
+    use futures_lite::stream;
     use http_body_util::StreamBody;
     use hyper::body::Frame;
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use ringlite::Client;
 use ringlite::wire::Role;
 use ringlite_libdqlite::{ListedMember, Node};
-use ringlite_raft::MemberRole;
+use ringlite_types::MemberRole;
 
 use super::{Member, assert_keys, make_leader, on_leader, three_voters, wait_for, write};
 

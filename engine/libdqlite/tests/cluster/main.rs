@@ -11,7 +11,7 @@ use ringlite::wire::Role;
 use ringlite::{Client, ClientOptions, Value};
 use ringlite_libdqlite::{ListedMember, Node};
 use ringlite_node::local_cluster::free_addresses;
-use ringlite_raft::MemberRole;
+use ringlite_types::MemberRole;
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 use ringlite_raft::NodeId;
-use ringlite_replica::DatabaseId;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{ContentDigest, PageSize};
 
 use super::*;

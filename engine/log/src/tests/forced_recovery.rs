@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use ringlite_replica::{
-    DatabaseId,
-    payload::{self, DatabaseAct, RestoreId, Section, encode_act},
-};
+use ringlite_entries::payload;
+use ringlite_entries::payload::{DatabaseAct, RestoreId, Section, encode_act};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::PageSize;
 
 use super::*;

@@ -1,8 +1,7 @@
 //! Compression of log records, for writes that are large enough to benefit.
 
+use ringlite_entries::payload;
 use ringlite_raft::{PendingRecord, RECORD_ALIGN};
-
-use ringlite_replica::payload;
 use ringlite_runtime::executor;
 
 /// Shorter writes are not compressed. Their duration is mostly the disk's fixed latency, so

@@ -22,14 +22,21 @@ use forwarding::Forwarding;
 use futures_lite::{AsyncReadExt as _, future};
 use inbox::Inbox;
 use pipelining::Pipeline;
-use ringlite_raft::LogIndex;
-use ringlite_replica::{
-    Error, Input,
-    request::{
-        Reply, Request as ShardRequest, RowLimit, SessionId, SessionOptions, Source, StatementId,
-        TransactionState, Work, WriteTag,
-    },
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_protocol::{
+    Dialect, FailureCode, OPEN_EXISTING, OPEN_REPORT, OPEN_TRAILER, OPEN_TRANSACTION_STATE,
+    PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response, Trailer, options_of,
 };
+use ringlite_raft::LogIndex;
+use ringlite_replica::Input;
+use ringlite_replica::request::Request as ShardRequest;
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::tls::Stream;
+use ringlite_types::{
+    Error, Reply, RowLimit, SessionId, SessionOptions, Source, StatementId, TransactionState, Work,
+    WriteTag,
+};
+use ringlite_users::Permissions;
 use shard_routing::{Ended, HomeSession};
 pub(super) use shard_routing::{MovedClient, resume};
 
@@ -38,14 +45,6 @@ use super::admission::Place;
 use super::large_messages::{self, Rejection, shared_sql};
 use crate::shard::Shard;
 use crate::shard::pending_requests::Pending;
-use ringlite_protocol::read_level::ReadLevel;
-use ringlite_protocol::{
-    Dialect, FailureCode, OPEN_EXISTING, OPEN_REPORT, OPEN_TRAILER, OPEN_TRANSACTION_STATE,
-    PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response, Trailer, options_of,
-};
-use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::Stream;
-use ringlite_users::Permissions;
 
 /// The approximate memory of the rows in one message.
 const ROW_BATCH_BYTES: usize = 128 << 10;
@@ -657,7 +656,7 @@ impl ClientReply {
     }
 }
 
-fn prepared(statement: u32, parameters: Vec<ringlite_replica::rows::Value>) -> Source {
+fn prepared(statement: u32, parameters: Vec<ringlite_types::Value>) -> Source {
     Source::Prepared {
         statement: StatementId(statement),
         parameters,

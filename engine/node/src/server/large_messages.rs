@@ -4,13 +4,11 @@
 use std::io::{Error as IoError, ErrorKind, Result as IoResult};
 use std::sync::{Arc, LazyLock};
 
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, request::TransactionState};
-
 use ringlite_protocol::{Dialect, FrameHeader, Request, Response, WireError};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Reservation, idle_buffer_bytes_max};
 use ringlite_sql::workers::SQL_BYTES_MAX;
+use ringlite_types::{Error, TransactionState, Value};
 
 /// Up to this size a message is converted on the event loop, which takes about a millisecond.
 const ON_CORE_BYTES_MAX: usize = 2 << 20;

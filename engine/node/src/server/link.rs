@@ -13,11 +13,10 @@ use ringlite_protocol::Principal;
 use ringlite_protocol::link::messages::{Header, HttpResponse, Kind};
 use ringlite_protocol::link::{CALLS_MAX, Call, Link, Side};
 use ringlite_raft::{NodeId, Term};
-use ringlite_replica::Error;
-use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
 use ringlite_sql::memory::{Exhausted, Reservation};
+use ringlite_types::{Account, Error};
 use session::SessionQueue;
 
 use super::Gateway;

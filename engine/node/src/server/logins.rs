@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use passwords::Passwords;
-use ringlite_replica::{BusyReason, Error};
-use throttle::{Admission, Credentials, Throttle};
-
-use super::denial_log::DenialLog;
 use ringlite_protocol::Principal;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::printable::shorten;
+use ringlite_types::{BusyReason, Error};
 use ringlite_users::{PasswordError, Refused, Users};
+use throttle::{Admission, Credentials, Throttle};
+
+use super::denial_log::DenialLog;
 
 /// A failed login takes at least this long, whether or not the user exists.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);

@@ -8,18 +8,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringlite_protocol::backup_head::BackupHead;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{
-    BusyReason, DatabaseId, Error, Replica, Result,
-    request::{Admin, Request, SessionOptions},
-};
+use ringlite_replica::Replica;
+use ringlite_replica::request::{Admin, Request};
+use ringlite_runtime::executor;
+use ringlite_sql::{PinnedPages, Sql};
+use ringlite_types::{BusyReason, DatabaseId, Error, Result, SessionOptions};
 use ringlite_vfs::Pin;
 
 use super::Shard;
 use super::long_pins::let_checkpoints_pass;
-use ringlite_protocol::backup_head::BackupHead;
-use ringlite_runtime::executor;
-use ringlite_sql::{PinnedPages, Sql};
 
 /// The approximate size of a slice.
 const SLICE_BYTES: usize = 256 << 10;

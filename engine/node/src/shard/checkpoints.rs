@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use ringlite_log::Log;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Input, Obstacle, ShardPlace};
+use ringlite_replica::{Input, Obstacle};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
+use ringlite_types::{DatabaseId, ShardPlace};
 use ringlite_vfs::{Backfill, CommitPoint, Database, VfsError};
 
 use super::commit_times::Intervals;

@@ -3,24 +3,21 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_protocol::DatabaseEntry;
+use ringlite_protocol::backup_head::BackupHead;
 use ringlite_raft::LogIndex;
 use ringlite_replica::deltas::DeltaCounts;
-use ringlite_replica::{
-    Error, FormatLevels, Input, Replica, Result, Status,
-    request::{Replied, Request, RequestId, SessionId, SessionOptions},
-};
+use ringlite_replica::request::{Replied, Request};
+use ringlite_replica::{FormatLevels, Input, Replica, Status};
+use ringlite_runtime::executor::{self, Receiver, Sender, TaskStall};
+use ringlite_types::statistics::{RunningStatement, SlowCommits, StageTimes};
+use ringlite_types::{Error, RequestId, Result, SessionId, SessionOptions};
 
 use super::Shard;
 use super::backup::{Backup, PinRequest, PinnedShard};
 use super::long_work::LongWork;
 use super::pending_requests::Requester;
 use super::readers::ReadDatabase;
-use ringlite_protocol::DatabaseEntry;
-use ringlite_protocol::backup_head::BackupHead;
-use ringlite_runtime::executor::{self, Receiver, Sender, TaskStall};
-use ringlite_runtime::slow_commits::SlowCommits;
-use ringlite_runtime::stages::StageTimes;
-use ringlite_statistics::RunningStatement;
 
 /// A command for a shard's event loop.
 #[expect(

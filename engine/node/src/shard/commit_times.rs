@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use ringlite_raft::{Entry, EntryKind, LogIndex};
 use ringlite_replica::DatabaseEffect;
+use ringlite_runtime::slow_commits::{Cause, SlowCommitTracker, Trace};
+use ringlite_runtime::stages::Stages;
+use ringlite_types::statistics::{SlowCommits, Stage, StageTimes};
 
 use super::replica_handle::ReplicaHandle;
-use ringlite_runtime::slow_commits::{Cause, SlowCommitTracker, SlowCommits, Trace};
-use ringlite_runtime::stages::{Stage, StageTimes, Stages};
 
 /// How many of a shard's latest commits and background activities are remembered. A slower commit
 /// is attributed by these alone.

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use ringlite_replica::{BusyReason, DatabaseId, Error, Result, request::Reply};
 use ringlite_runtime::executor;
 use ringlite_sql::{Hashing, PinnedPages};
+use ringlite_types::{BusyReason, DatabaseId, Error, Reply, Result};
 
 use super::long_pins::let_checkpoints_pass;
 use super::replica_handle::ReplicaHandle;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use ringlite_log::Log;
 use ringlite_raft::Role;
 use ringlite_replica::request::{Admin, Request};
-use ringlite_replica::{DiskSpace, Input, Replica, ShardPlace};
+use ringlite_replica::{DiskSpace, Input, Replica};
+use ringlite_types::ShardPlace;
 use ringlite_vfs::Disk;
 
 use super::handles::Shards;

@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use ringlite_entries::SnapshotHead;
 use ringlite_log::Manifest;
 use ringlite_raft::{Entry, IoId, LogIndex, NodeId};
-use ringlite_replica::request::{Replied, RequestId};
-use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Input, Offer, SnapshotHead};
+use ringlite_replica::request::Replied;
+use ringlite_replica::{DatabaseEffect, Effect, Input, Offer};
 use ringlite_runtime::executor;
+use ringlite_types::{DatabaseId, RequestId};
 use ringlite_vfs::{CommitPoint, Database};
 
 use super::{Shard, long_work, time_of};
@@ -152,7 +154,7 @@ impl Shard {
         }
     }
 
-    fn set_members(&self, members: &[ringlite_replica::member::Member]) {
+    fn set_members(&self, members: &[ringlite_entries::Member]) {
         if self.place().is_first() {
             let addresses = members.iter().map(|member| member.address.clone());
             self.shards.set_members(addresses);

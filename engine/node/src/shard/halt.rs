@@ -4,8 +4,8 @@ use std::cell::{Ref, RefCell};
 use std::rc::Rc;
 
 use ringlite_log::{Claim, ClaimReason};
-use ringlite_replica::ShardPlace;
 use ringlite_runtime::executor::Signal;
+use ringlite_types::ShardPlace;
 use ringlite_vfs::VfsError;
 
 /// Halts a shard, and reports whether it has halted. Clones refer to the same shard.

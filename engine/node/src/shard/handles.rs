@@ -7,10 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use ringlite_entries::ClusterSettings;
 use ringlite_log::branch::Branch;
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
 use ringlite_raft::{LogIndex, NodeId};
-use ringlite_replica::request::Account;
-use ringlite_replica::{ClusterSettings, Guidance, Impairment, Result, ShardPlace, shard_of};
+use ringlite_replica::{Guidance, Impairment};
+use ringlite_runtime::lock;
+use ringlite_sql::functions::Functions;
+use ringlite_sql::statistics::Totals;
+use ringlite_types::{Account, Result, ShardPlace, shard_of};
+use ringlite_users::{Permissions, Users};
 
 use super::commands::{Commands, ShardCommand, query};
 use super::full_shards::FullShards;
@@ -18,12 +25,6 @@ use super::link::LeaderLink;
 use super::positions::Positions;
 use super::readers::Readers;
 use super::watches::Watchers;
-use ringlite_protocol::read_level::ReadLevel;
-use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
-use ringlite_runtime::lock;
-use ringlite_sql::functions::Functions;
-use ringlite_statistics::Totals;
-use ringlite_users::{Permissions, Users};
 
 /// The handle of one shard.
 #[derive(Clone)]

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
 use ringlite_raft::{NodeId, Term};
-use ringlite_replica::{Error, NodeAddress};
 use ringlite_runtime::lock;
+use ringlite_types::{Error, NodeAddress};
 
 /// After a leadership transfer the former leader responds within this time, which spares a retry.
 const FORMER_LEADER_GRACE_MAX: Duration = Duration::from_millis(100);

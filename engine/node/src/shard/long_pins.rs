@@ -3,9 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use ringlite_replica::{DatabaseId, Input};
+use ringlite_replica::Input;
 use ringlite_runtime::executor;
 use ringlite_sql::PinnedPages;
+use ringlite_types::DatabaseId;
 
 use super::replica_handle::ReplicaHandle;
 

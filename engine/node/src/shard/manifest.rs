@@ -4,12 +4,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_entries::writes::SavedWrites;
+use ringlite_entries::{DatabaseFile, SnapshotHead};
 use ringlite_log::{Log, LogStart, LogWriter, Manifest, ManifestFile};
 use ringlite_raft::{Configuration, LogIndex};
-use ringlite_replica::writes::SavedWrites;
-use ringlite_replica::{DatabaseFile, DatabaseId, Input, Replica, SnapshotHead};
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
+use ringlite_types::DatabaseId;
 
 use super::halt::Halt;
 use super::replica_handle::ReplicaHandle;

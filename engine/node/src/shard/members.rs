@@ -18,21 +18,22 @@ use std::time::{Duration, Instant};
 pub(super) use capture::CaptureSupport;
 pub(super) use duplicate_cluster::DuplicateDetector;
 pub(super) use health::Health;
+use ringlite_entries::Member;
 use ringlite_log::KnownMember;
-use ringlite_raft::{MemberRole, Membership, NodeId};
-use ringlite_replica::{Input, Replica, member::Member};
-
-use super::halt::Halt;
-use super::handles::Shards;
-use super::replica_handle::ReplicaHandle;
-use super::{Shard, TICK};
 use ringlite_peers::copies::Copies;
 use ringlite_peers::handshake::Hello;
 use ringlite_peers::link::{self, PeerLink};
 use ringlite_peers::seeds::Seeds;
 use ringlite_peers::{Incoming, Peers};
+use ringlite_raft::{MemberRole, Membership, NodeId};
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
+
+use super::halt::Halt;
+use super::handles::Shards;
+use super::replica_handle::ReplicaHandle;
+use super::{Shard, TICK};
 
 /// How often a node without a leader searches its seed addresses for the other members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -77,27 +77,25 @@ use publisher::Publisher;
 use readers::Readers;
 use repair::Repairs;
 use replica_handle::ReplicaHandle;
-pub use ringlite_replica::ticks_to_ms;
-use ringlite_replica::{
-    Driver, Input, NodeAddress, Replica, ShardPlace, Status, request::RequestId,
-};
+use ringlite_log::shard_directory::Recovered;
+use ringlite_log::{Claim, Log, LogWriter, ManifestFile, StagingArea, StorageError, WriteDone};
+use ringlite_peers::Peers;
+use ringlite_peers::other_cluster::Moves;
+use ringlite_replica::{Driver, Input, Replica, Status};
+use ringlite_runtime::executor;
+use ringlite_runtime::machine::awake::Awake;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_sql::Sql;
+pub use ringlite_types::ticks_to_ms;
+use ringlite_types::{NodeAddress, RequestId, ShardPlace};
 use scouts::Scouts;
 pub(crate) use snapshots::SNAPSHOT_RATE_DEFAULT;
 use snapshots::{Retention, SnapshotReceiver, SnapshotSender};
 use users::UsersDatabase;
 use watches::Watches;
 
-use ringlite_log::shard_directory::Recovered;
-use ringlite_log::{Claim, Log, LogWriter, ManifestFile, StagingArea, StorageError, WriteDone};
-use ringlite_peers::Peers;
-use ringlite_peers::other_cluster::Moves;
-use ringlite_runtime::executor;
-use ringlite_runtime::machine::awake::Awake;
-use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_sql::Sql;
-
 /// The replica's unit of time.
-const TICK: Duration = Duration::from_millis(ringlite_replica::TICK_MS);
+const TICK: Duration = Duration::from_millis(ringlite_types::TICK_MS);
 
 /// Converts a duration to ticks, with a minimum of one.
 pub fn ticks(time: Duration) -> u64 {

@@ -5,17 +5,17 @@ use std::io::{Error, ErrorKind, Result};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, NodeAddress};
-use ringlite_sql::{PinnedPages, Sql};
-use ringlite_vfs::{CommitPoint, Database, PageNumber};
-
-use super::replica_handle::ReplicaHandle;
 use ringlite_peers::Peers;
 use ringlite_peers::frame::Frame;
 use ringlite_peers::handshake::Purpose;
+use ringlite_raft::LogIndex;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
+use ringlite_sql::{PinnedPages, Sql};
+use ringlite_types::{DatabaseId, NodeAddress};
+use ringlite_vfs::{CommitPoint, Database, PageNumber};
+
+use super::replica_handle::ReplicaHandle;
 
 /// The most bytes of pages in one request.
 pub(super) const REQUEST_BYTES_MAX: usize = 1 << 20;

@@ -7,19 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use ringlite_raft::{LogIndex, NodeId, Term};
-use ringlite_replica::{
-    Error, ErrorKind, Input, Replica, Result,
-    request::{
-        Replied, Reply, Request, RequestId, SessionId, SessionOptions, SessionReport,
-        TransactionState,
-    },
-};
-
-use super::Shard;
+use ringlite_replica::request::{Replied, Request};
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor::Signal;
 use ringlite_runtime::lock;
 use ringlite_runtime::slow_commits::Trace;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_types::{
+    Error, ErrorKind, Reply, RequestId, Result, SessionId, SessionOptions, SessionReport,
+    TransactionState,
+};
+
+use super::Shard;
 
 /// A request without a reply.
 pub(super) struct Waiting {

@@ -1,12 +1,12 @@
 //! The position that covers all writes which this node has acknowledged in a shard.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-
-use ringlite_raft::LogIndex;
-use ringlite_replica::{Error, Result};
-use rusqlite::ffi;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use ringlite_protocol::position::Position;
+use ringlite_raft::LogIndex;
+use ringlite_types::{Error, Result};
+use rusqlite::ffi;
 
 /// Updated before each acknowledgement: by the shard while it leads, and otherwise by whichever
 /// thread has forwarded the write.

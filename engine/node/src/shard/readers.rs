@@ -20,26 +20,22 @@ use database::AwaitedRead;
 pub use database::ReadDatabase;
 use freshness::Freshness;
 use interrupts::Interrupts;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::request::StopReason;
-use ringlite_replica::{
-    BusyReason, DatabaseId, Error, Result,
-    request::{Batch, Nanoseconds, RequestId, SessionId, StatementResult},
-    rows::{RowBatch, Value},
-    writes::WriteIds,
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::{boot_clock, deadline, lock};
+use ringlite_sql::direct::Direct;
+use ringlite_sql::memory::{Pressure, Reservation};
+use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
+use ringlite_sql::{Access, LONG_IDLE_TIME, RunLimits};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{
+    Batch, BusyReason, DatabaseId, Error, Nanoseconds, RequestId, Result, RowBatch, SessionId,
+    StatementResult, Value, WriteIds,
 };
 use threads::{JOBS_MAX, Threads};
 
 use super::leadership::Leadership;
-use ringlite_protocol::read_level::ReadLevel;
-use ringlite_runtime::boot_clock;
-use ringlite_runtime::deadline;
-use ringlite_runtime::lock;
-use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_sql::direct::Direct;
-use ringlite_sql::memory::{Pressure, Reservation};
-use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
-use ringlite_sql::settings::Settings;
-use ringlite_sql::{Access, LONG_IDLE_TIME, RunLimits};
 
 /// How often a read starts, if rollbacks invalidate its connection.
 const ATTEMPTS: usize = 3;

@@ -3,16 +3,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_replica::{
-    Error, Replica, Result,
-    request::{Account, Reply, Request, SessionId, SessionOptions},
-};
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_replica::Replica;
+use ringlite_replica::request::Request;
+use ringlite_sql::Access;
+use ringlite_sql::memory::gathered_bytes_max;
+use ringlite_types::{Account, Error, Reply, Result, SessionId, SessionOptions};
 
 use super::Shard;
 use super::readers::ReadDatabase;
-use ringlite_protocol::read_level::ReadLevel;
-use ringlite_sql::Access;
-use ringlite_sql::memory::gathered_bytes_max;
 
 /// How often a follower requests the commit index for one append. The next tick brings it anyway.
 const COMMIT_REQUESTS_MAX: usize = 4;

@@ -14,17 +14,18 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringlite_peers::Peers;
 use ringlite_raft::MemberRole;
-use ringlite_replica::{BusyReason, DatabaseId, Error, Input, NodeAddress, Replica, Result};
+use ringlite_replica::{Input, Replica};
+use ringlite_runtime::executor;
+use ringlite_sql::Sql;
+use ringlite_types::{BusyReason, DatabaseId, Error, NodeAddress, Result};
 use ringlite_vfs::{FileCheck, PageNumber, VfsError};
 
 use super::halt::Halt;
 use super::handles::Shards;
 use super::pages::{FetchedPages, PageRequest, REQUEST_BYTES_MAX, await_applied, fetch_pages};
 use super::replica_handle::ReplicaHandle;
-use ringlite_peers::Peers;
-use ringlite_runtime::executor;
-use ringlite_sql::Sql;
 
 /// The number of pages that are checked before other writes to the file may continue.
 const SLICE_PAGES: u32 = 4096;

@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ringlite_replica::{Driver, Input, NodeAddress, Replica};
+use ringlite_peers::Peers;
+use ringlite_replica::{Driver, Input, Replica};
+use ringlite_types::NodeAddress;
 
 use super::activity::Activity;
-use ringlite_peers::Peers;
 
 /// Read access to a shard's replica, and its input queue. Only the event loop performs effects.
 #[derive(Clone)]

@@ -4,13 +4,14 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use ringlite_replica::request::{MayWrite, Outcome, Ran, RequestId, SessionId, Work};
-use ringlite_replica::{Error, Input};
+use ringlite_replica::Input;
+use ringlite_replica::request::{MayWrite, Outcome, Ran};
 use ringlite_runtime::executor;
 use ringlite_runtime::slow_commits::Cause;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::workers::WorkerEvent;
 use ringlite_sql::{Paused, Started, memory};
+use ringlite_types::{Error, RequestId, SessionId, Work};
 
 use super::fetch::Continuation;
 use super::pending_requests::{Waiter, Waiting};

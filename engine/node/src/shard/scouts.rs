@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
 
-use ringlite_replica::request::{RequestId, Work};
 use ringlite_runtime::executor;
 use ringlite_sql::{Sql, WaitingWrite};
+use ringlite_types::{RequestId, Work};
 
 /// The most reads in flight.
 const TASKS_MAX: usize = 16;

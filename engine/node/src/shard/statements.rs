@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use ringlite_protocol::Principal;
-use ringlite_replica::request::Account;
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_sql::Cancelled;
-use ringlite_statistics::{RunningStatement, StatementTotal};
+use ringlite_types::Account;
+use ringlite_types::statistics::{RunningStatement, StatementTotal};
 
 use super::Shard;
 use super::commands::ShardCommand;

@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ringlite_protocol::DatabaseEntry;
+use ringlite_protocol::status::{MemoryConsumer, MemoryStatus, ShardStatus};
 use ringlite_raft::NodeId;
-use ringlite_replica::{BusyReason, Error, Replica, Status, follows};
+use ringlite_replica::{Replica, Status, follows};
+use ringlite_runtime::executor;
+use ringlite_sql::memory::{self, Consumer};
+use ringlite_types::statistics::{SlowCommits, StageTimes};
+use ringlite_types::{BusyReason, Error};
 
 use super::Shard;
 use super::commands::{ShardCommand, query};
 use super::handles::{ShardHandle, Shards};
 use super::snapshots::Sent;
-use ringlite_protocol::DatabaseEntry;
-use ringlite_protocol::status::{MemoryConsumer, MemoryStatus, NodeStatus, ShardStatus};
-use ringlite_runtime::executor;
-use ringlite_runtime::slow_commits::SlowCommits;
-use ringlite_runtime::stages::StageTimes;
-use ringlite_sql::memory::{self, Consumer};
+use crate::replica_status;
 
 /// How long the other shards may take to adopt a membership change.
 const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -119,7 +120,7 @@ impl Shards {
 
     /// The complete status of each running shard.
     pub(crate) async fn statuses(&self) -> Vec<ShardStatus> {
-        let status = NodeStatus::of_replicas(&self.query(ShardCommand::Status).await);
+        let status = replica_status::node_status(&self.query(ShardCommand::Status).await);
         let levels = self.query(ShardCommand::FormatLevels).await;
         let stages = self.query(ShardCommand::Stages).await;
         let slow = self.query(ShardCommand::SlowCommits).await;
@@ -127,7 +128,9 @@ impl Shards {
         let details = levels.iter().zip(stages).zip(slow).zip(stalls).enumerate();
         let complete = details.map_while(|(number, (((levels, stages), slow), stall))| {
             let shard = (self.all()?.get(number)?).with_impairments(status.shard(number)?.clone());
-            Some(shard.with_details(levels, stages, slow, stall))
+            Some(replica_status::with_details(
+                shard, levels, stages, slow, stall,
+            ))
         });
         complete.collect()
     }

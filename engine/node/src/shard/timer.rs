@@ -4,8 +4,9 @@
 use std::rc::Rc;
 
 use ringlite_raft::LogIndex;
-use ringlite_replica::{NodeAddress, Status};
+use ringlite_replica::Status;
 use ringlite_runtime::executor;
+use ringlite_types::NodeAddress;
 
 use super::activity::Activity;
 use super::clock::Clock;

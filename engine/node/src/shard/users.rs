@@ -5,21 +5,21 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::rows::{RowBatch, Value};
-use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, Input, Replica};
+use ringlite_client::{Client, ClientOptions};
+use ringlite_peers::Peers;
+use ringlite_protocol::status::RaftState;
+use ringlite_replica::{DatabaseEffect, Effect, Input, Replica};
+use ringlite_runtime::executor;
+use ringlite_sql::reader::{ReadFailure, Reader};
+use ringlite_sql::{RunLimits, Sql};
+use ringlite_types::{DatabaseId, Error, RowBatch, Value};
+use ringlite_users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 
 use super::Shard;
 use super::commands::ShardCommand;
 use super::halt::Halt;
 use super::handles::Shards;
 use super::replica_handle::ReplicaHandle;
-use ringlite_client::{Client, ClientOptions};
-use ringlite_peers::Peers;
-use ringlite_protocol::status::RaftState;
-use ringlite_runtime::executor;
-use ringlite_sql::reader::{ReadFailure, Reader};
-use ringlite_sql::{RunLimits, Sql};
-use ringlite_users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 
 /// How often a node that may have missed the first user checks whether it has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

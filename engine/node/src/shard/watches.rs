@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener, Listener as _};
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseEffect, DatabaseId};
-
+use ringlite_replica::DatabaseEffect;
 use ringlite_runtime::executor::Signal;
+use ringlite_types::DatabaseId;
 
 /// The index of a copy that was dropped or replaced, or whose node has stopped.
 const ENDED: u64 = u64::MAX;

@@ -6,16 +6,17 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_replica::{Error, NodeAddress, Result, Status};
+use ringlite_replica::Status;
+use ringlite_runtime::deadline;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::transport::Transport;
+use ringlite_types::{Error, NodeAddress, Result};
 
 use super::error::NodeError;
 use crate::server::Admission;
 use crate::server::http::HttpAccess;
 use crate::shard::commands::{Commands, ShardCommand, query};
 use crate::shard::handles::Shards;
-use ringlite_runtime::deadline;
-use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::transport::Transport;
 
 /// A handle by which other threads reach a node. It does not keep the node running.
 #[derive(Clone)]

@@ -8,12 +8,21 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use ringlite_client::ClientError;
+use ringlite_entries::Member;
+use ringlite_log::{DataDirectory, DirectoryLock, Hint, Identity, ManifestFile};
+use ringlite_peers::joining::{self, Introduction};
+use ringlite_peers::seeds::Seeds;
+use ringlite_peers::{Peers, old_cluster};
 use ringlite_raft::{ConfigError, FormatLevel, LogIndex, MemberRole, NodeId};
-use ringlite_replica::{
-    Config, NodeAddress, Replica, ShardPlace,
-    member::{self, AddressSyntax, Member},
-};
+use ringlite_replica::{Config, Replica};
+use ringlite_runtime::executor::{self, Receiver, Spin};
 use ringlite_runtime::lock;
+use ringlite_runtime::machine::awake::{self, Awake};
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::transport::Transport;
+use ringlite_sql::Sql;
+use ringlite_types::{AddressSyntax, NodeAddress, ShardPlace};
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
@@ -30,16 +39,6 @@ use crate::shard::commands::{Commands, ShardCommand, reject_until_stopped};
 use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
 use crate::shard::{self, Shard};
-use ringlite_client::ClientError;
-use ringlite_log::{DataDirectory, DirectoryLock, Hint, Identity, ManifestFile};
-use ringlite_peers::joining::{self, Introduction};
-use ringlite_peers::seeds::Seeds;
-use ringlite_peers::{Peers, old_cluster};
-use ringlite_runtime::executor::{self, Receiver, Spin};
-use ringlite_runtime::machine::awake::{self, Awake};
-use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::transport::Transport;
-use ringlite_sql::Sql;
 
 /// How long a stop may take to checkpoint the committed data into the database files.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -544,7 +543,7 @@ fn replica_config(
     }
     // Only a managed cluster reuses ids. It has one shard, and any node may join it.
     if identity.is_managed || (identity.joins && place.count == 1) {
-        raft.own_context = Some(member::mark_of(identity.incarnation));
+        raft.own_context = Some(ringlite_entries::mark_of(identity.incarnation));
     }
     raft.format_level_max = identity.format_level_max;
     setup
@@ -655,8 +654,9 @@ async fn introduce_changes(shard: &Shard, introduction: &Introduction) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ringlite_sql::RunLimits;
+
+    use super::*;
 
     #[test]
     fn a_panic_on_one_shard_stops_the_others() {

@@ -23,8 +23,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use ringlite_entries::{ClusterSettings, RoleTargets};
+use ringlite_log::{Claim, ClaimReason, DataDirectory, Identity, Owner, SEGMENT_BYTES, set_aside};
+use ringlite_peers::joining::Introduction;
+use ringlite_peers::seeds::{Seeds, Source};
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
-use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, member::AddressSyntax};
+use ringlite_runtime::executor::{self, Spin};
+use ringlite_runtime::machine::{awake, requirements};
+use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_runtime::transport::Transport;
+use ringlite_sql::functions::Functions;
+use ringlite_types::{AddressSyntax, SHARDS_MAX};
 use rustix::thread::CpuSet;
 
 pub use self::error::NodeError;
@@ -45,14 +54,6 @@ pub use self::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::server::{Handoff, Listeners};
 use crate::shard::handles::Shards;
-use ringlite_log::{Claim, ClaimReason, DataDirectory, Identity, Owner, SEGMENT_BYTES, set_aside};
-use ringlite_peers::joining::Introduction;
-use ringlite_peers::seeds::{Seeds, Source};
-use ringlite_runtime::executor::{self, Spin};
-use ringlite_runtime::machine::{awake, requirements};
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
-use ringlite_sql::functions::Functions;
 
 /// Set in the ids of sessions in this process; those of connections count from 1.
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;

@@ -1,14 +1,15 @@
 //! The node's data for status pages, metrics and health checks.
 
-use ringlite_replica::deltas::DeltaCounts;
-use ringlite_replica::request::Account;
-
-use super::handle::NodeHandle;
-use crate::shard::commands::ShardCommand;
 use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{NodeStatus, ShardStatus};
+use ringlite_replica::deltas::DeltaCounts;
 use ringlite_runtime::machine::requirements::io_uring_problem;
 use ringlite_runtime::tls::certificate_days_left;
+use ringlite_types::Account;
+
+use super::handle::NodeHandle;
+use crate::replica_status;
+use crate::shard::commands::ShardCommand;
 
 /// The source of a node's metrics.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ impl NodeHandle {
     /// so that polling is cheap.
     pub async fn shard_status(&self, number: usize) -> Option<ShardStatus> {
         let status = self.shards.all()?.get(number)?.status().await?;
-        Some(ShardStatus::from(&status))
+        Some(replica_status::shard_status(&status))
     }
 
     /// The status for a dashboard, and the databases. No permissions apply.

@@ -14,8 +14,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlite_entries::ClusterSettings;
 use ringlite_raft::FormatLevel;
-use ringlite_replica::{ClusterSettings, NodeAddress};
+use ringlite_runtime::tls::TlsFiles;
+use ringlite_runtime::transport::Dialer;
+use ringlite_runtime::typed_input;
+use ringlite_sql::RunLimits;
+use ringlite_sql::functions::Function;
+use ringlite_types::NodeAddress;
 use ringlite_vfs::Extension;
 
 pub use self::definitions::{DATA_DEFAULT, SETTINGS};
@@ -26,11 +32,6 @@ pub use self::variables::reject_unknown_variables;
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;
-use ringlite_runtime::tls::TlsFiles;
-use ringlite_runtime::transport::Dialer;
-use ringlite_runtime::typed_input;
-use ringlite_sql::RunLimits;
-use ringlite_sql::functions::Function;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]

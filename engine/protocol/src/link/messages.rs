@@ -5,12 +5,10 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::Error;
-use ringlite_replica::request::{
-    Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
-    WriteTag,
+use ringlite_types::{
+    Error, Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
+    WriteTag, split_declared_types,
 };
-use ringlite_replica::rows::split_declared_types;
 
 use crate::body::{BodyReader, check_string, put_blob, put_u64};
 use crate::session_report::{self, REPORT_BYTES};

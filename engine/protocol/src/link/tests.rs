@@ -6,11 +6,10 @@ use bytes::Bytes;
 use futures_lite::future::{block_on, poll_once};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use ringlite_replica::Error;
-use ringlite_replica::request::{
-    Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
+use ringlite_types::{
+    Column, ColumnKind, Error, Principal, Reply, RowBatch, RowLimit, SessionReport, Source,
+    StatementId, TransactionState, Value, Work,
 };
-use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 
 use super::messages::{
     Header, HttpRequest, HttpResponse, Kind, Open, Run, RunStatus, decode_reply,

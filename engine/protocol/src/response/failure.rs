@@ -13,8 +13,7 @@
 //!
 //! [`FrameHeader::announce_typed_errors`]: super::FrameHeader::announce_typed_errors
 
-use ringlite_raft::NodeId;
-use ringlite_replica::{BusyReason, Error, ErrorKind, NodeAddress};
+use ringlite_types::{BusyReason, Error, ErrorKind, NodeAddress, NodeId};
 
 use super::{BodyReader, Response, WireError, put_text, put_u32, put_u64};
 

@@ -1,7 +1,6 @@
 //! Converts between the replica's replies and responses.
 
-use ringlite_replica::Error;
-use ringlite_replica::request::{Executed, Reply, StatementId};
+use ringlite_types::{Error, Executed, Reply, StatementId};
 
 use super::Response;
 use crate::{CODE_EXPIRED, CODE_NOT_COMMITTED};

@@ -1,6 +1,6 @@
 //! The health of a cluster, from the statuses of its members.
 
-use ringlite_statistics::{RunningStatement, StatementTotal};
+use ringlite_types::statistics::{RunningStatement, StatementTotal};
 
 use super::{MemberStatus, NodeStatus, Probe};
 

@@ -1,12 +1,11 @@
 //! The conditions outside `clients/` that decide whether a write may start.
 
+use ringlite_types::{DatabaseId, Error, Owner, SessionId};
+
 use crate::context::Context;
 use crate::databases::{Databases, Dispute};
 use crate::members::Members;
-use crate::request::SessionId;
 use crate::speculation::Speculation;
-use crate::writes::Owner;
-use crate::{DatabaseId, Error};
 
 /// One database may use at most this fraction of the limit on uncommitted bytes.
 const DATABASE_SHARES: usize = 4;

@@ -11,13 +11,14 @@
 
 use std::collections::BTreeMap;
 
+use ringlite_types::{BatchUse, DatabaseId, RequestId, SessionId, Source, Work};
+
 use super::select_text::SelectText;
 use super::session::Session;
 use super::write_queue::Parked;
 use super::{Admission, Clients};
-use crate::DatabaseId;
 use crate::context::Context;
-use crate::request::{BatchUse, MayWrite, RequestId, SessionId, Source, Work};
+use crate::request::MayWrite;
 
 /// How long a transaction that is not known to write waits for the lock, or keeps it while idle.
 const BRIEF_WAIT_TICKS: u64 = 5;

@@ -4,9 +4,9 @@
 //! index is applied. If that takes long it fails with "not leader", and its caller forwards it.
 
 use ringlite_raft::LogIndex;
+use ringlite_types::RequestId;
 
 use crate::context::Context;
-use crate::request::RequestId;
 
 /// How long a read waits for its index to be applied.
 const APPLY_TICKS_MAX: u64 = 2;

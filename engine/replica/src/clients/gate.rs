@@ -14,18 +14,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringlite_raft::{LogIndex, NodeId, ReadId, Role, Term};
+use ringlite_types::{
+    DatabaseId, Error, Reply, RequestId, SessionId, SessionReport, StatementResult,
+    TransactionState,
+};
 use ringlite_vfs::WalPosition;
 
 use super::retries::Retries;
 use super::{Clients, INTERNAL_SERIAL};
+use crate::Effect;
 use crate::context::Context;
 use crate::databases::{Catalogue, SnapshotContent};
 use crate::positions::Positions;
-use crate::request::{
-    Replied, Reply, RequestId, SessionId, SessionReport, StatementResult, TransactionState, Until,
-};
+use crate::request::{Replied, Until};
 use crate::speculation::Speculation;
-use crate::{DatabaseId, Effect, Error};
 
 /// The commits of a request.
 #[derive(Debug, Default)]

@@ -14,6 +14,7 @@
 //! A session with attached databases returns to the event loop for each commit, which is captured
 //! there atomically, so that no entry holds only a part of it.
 
+use ringlite_types::{BusyReason, DatabaseId, Error, Reply, RequestId, SessionId, Work};
 use ringlite_vfs::WalPosition;
 
 use super::session::{LongRun, Session, Waiting};
@@ -21,10 +22,9 @@ use super::transaction_end::Cause;
 use super::{Admission, Clients};
 use crate::context::Context;
 use crate::databases::{Catalogue, DatabaseState};
-use crate::error::BusyReason;
-use crate::request::{Reply, RequestId, SessionId, StopReason, Work};
+use crate::request::StopReason;
 use crate::speculation::Speculation;
-use crate::{DatabaseId, DiskSpace, Effect, Error};
+use crate::{DiskSpace, Effect};
 
 /// How long a reader may block the checkpoint of even a full WAL, in ticks.
 const FULL_GRACE_TICKS: u64 = 100;

@@ -20,18 +20,18 @@ mod write_queue;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::DatabaseId;
-use crate::context::Context;
-use crate::request::{RequestId, SessionId, SessionOptions};
 pub(crate) use admission::Admission;
 use deferred_begin::WritePredictor;
 use follower_reads::FollowerReads;
 use gate::Gate;
 use retries::Retries;
+use ringlite_types::{DatabaseId, RequestId, SessionId, SessionOptions};
 pub(crate) use serving::{INTERNAL_SERIAL, internal_request};
 use session::Session;
 use termination::CloseReasons;
 use write_queue::WriteQueues;
+
+use crate::context::Context;
 
 /// The state of a replica's clients.
 #[derive(Debug, Default)]

@@ -1,9 +1,10 @@
 //! The work that a leadership transfer would end: transactions, and queries with unread rows.
 
+use ringlite_types::SessionId;
+
 use super::Clients;
 use super::session::Session;
 use crate::context::Context;
-use crate::request::SessionId;
 
 /// A transaction that is older than this is not expected to end within a transfer's deadline.
 const LASTING_TICKS: u64 = 10;

@@ -4,13 +4,15 @@
 //! They resume one at a time. Many may be queued after a long transaction, and clock, disk and peer
 //! events must be handled between them.
 
+use ringlite_entries::writes::WriteTable;
+use ringlite_types::{RequestId, SessionId};
+
 use super::session::Session;
 use super::write_queue::{Parked, Ticket};
 use super::{Admission, Clients};
 use crate::Effect;
 use crate::context::Context;
-use crate::request::{MayWrite, RequestId, SessionId};
-use crate::writes::WriteTable;
+use crate::request::MayWrite;
 
 impl Clients {
     /// Resumes the requests of one session whose run has ended. Returns false if there is none.

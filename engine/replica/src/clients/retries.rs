@@ -9,14 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ringlite_entries::writes::{Lookup, WriteTable};
 use ringlite_raft::{FormatLevel, Role};
+use ringlite_types::{
+    Attempt, BusyReason, Error, Owner, RecordedWork, Reply, RequestId, SessionId, StoredKey,
+    TICK_MS, Work, WriteId, WriteTag,
+};
 
 use super::{Admission, Clients};
-use crate::config::TICK_MS;
 use crate::context::Context;
-use crate::request::{ConnectionState, RecordedWork, Reply, RequestId, SessionId, Until, Work};
-use crate::writes::{Attempt, Lookup, Owner, StoredKey, WriteId, WriteTable, WriteTag};
-use crate::{BusyReason, Error};
+use crate::request::{ConnectionState, Until};
 
 /// How many writers can be fenced in one term. Beyond that, retries report an unknown outcome.
 const FENCES_MAX: usize = 1 << 16;
@@ -349,8 +351,9 @@ fn earlier_attempt_runs() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use ringlite_types::WriteIds;
+
     use super::*;
-    use crate::writes::WriteIds;
 
     #[test]
     fn a_full_table_of_fences_is_reported_and_still_serves_its_writers() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use ringlite_types::{DatabaseId, Error, Reply, RequestId, SessionId, SessionOptions, Work};
+
 use super::gate::RunReply;
 use super::retries::Retries;
 use super::select_text::SelectText;
@@ -10,13 +12,11 @@ use super::termination::withdraw_runs;
 use super::transaction_end::Cause;
 use super::write_queue::Parked;
 use super::{Admission, Clients};
+use crate::Effect;
 use crate::context::Context;
 use crate::databases::Catalogue;
-use crate::request::{
-    ConnectionState, MayWrite, Outcome, Reply, RequestId, SessionId, SessionOptions, Until, Work,
-};
+use crate::request::{ConnectionState, MayWrite, Outcome, Until};
 use crate::speculation::Speculation;
-use crate::{DatabaseId, Effect, Error};
 
 /// The serial of the replica's own requests, which get no reply.
 pub(crate) const INTERNAL_SERIAL: u64 = u64::MAX;
@@ -147,7 +147,7 @@ impl Clients {
             self.reject_waiting(
                 context,
                 request,
-                Error::busy(crate::BusyReason::WriterQueueFull),
+                Error::busy(ringlite_types::BusyReason::WriterQueueFull),
             );
             return;
         }

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ringlite_syntax::statement_text::is_single_read;
+use ringlite_types::{
+    DatabaseId, RequestId, SessionOptions, SessionReport, Source, StatementId, TransactionState,
+    Work,
+};
 
 use super::select_text::SelectText;
 use super::termination::Termination;
 use super::transaction_end::Phase;
-use crate::DatabaseId;
-use crate::request::{
-    ConnectionState, RequestId, SessionOptions, SessionReport, Source, StatementId,
-    TransactionState, Work,
-};
+use crate::request::ConnectionState;
 
 /// The work that a session runs, or is about to run.
 #[derive(Debug, Default)]
@@ -421,9 +421,9 @@ fn may_be_script(work: &Work) -> bool {
 #[cfg(test)]
 mod tests {
     use ringlite_raft::LogIndex;
+    use ringlite_types::{SessionCounts, SessionId};
 
     use super::*;
-    use crate::request::{SessionCounts, SessionId};
 
     #[test]
     fn a_script_that_commits_an_object_and_drops_it_in_a_transaction_has_private_state() {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ringlite_types::{DatabaseId, Error, RequestId, SessionId, Work};
+
 use super::Clients;
 use crate::context::Context;
-use crate::request::{RequestId, SessionId, StopReason, Work};
-use crate::{DatabaseEffect, DatabaseId, Effect, Error};
+use crate::request::StopReason;
+use crate::{DatabaseEffect, Effect};
 
 /// Tracks why a session is ending.
 #[derive(Debug, Default)]

@@ -21,13 +21,14 @@
 //!
 //! A change of leaders, or the drop of a database, ends the whole session with all its requests.
 
+use ringlite_types::{Error, RequestId, SessionId, Work};
 use rusqlite::ffi;
 
 use super::Clients;
 use super::session::{Session, Transaction};
+use crate::Effect;
 use crate::context::Context;
-use crate::request::{RequestId, SessionId, StopReason, Work};
-use crate::{Effect, Error};
+use crate::request::StopReason;
 
 /// Why the node ends a transaction, or a statement that holds a lock or a snapshot without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

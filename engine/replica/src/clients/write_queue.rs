@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringlite_types::{DatabaseId, RequestId, SessionId, Work};
+
 use super::select_text::SelectText;
-use crate::DatabaseId;
-use crate::request::{RequestId, SessionId, Work};
 
 /// A number that orders requests by the start of their wait.
 pub(super) type Ticket = u64;
@@ -232,8 +232,9 @@ impl WriteQueues {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ringlite_raft::LogIndex;
+
+    use super::*;
 
     const A: DatabaseId = DatabaseId(LogIndex(1));
     const B: DatabaseId = DatabaseId(LogIndex(2));

@@ -1,9 +1,11 @@
 //! Queries about the free space on the members' disks.
 
+use ringlite_entries::payload;
 use ringlite_raft::{Entry, EntryKind, Input as ToRaft, LogIndex, NodeId, Raft};
+use ringlite_types::Error;
 
 use super::Context;
-use crate::{DiskSpace, Effect, Error, payload};
+use crate::{DiskSpace, Effect};
 
 fn creates_database(entry: &Entry) -> bool {
     entry.kind == EntryKind::Data && payload::creates_database(&entry.payload)

@@ -1,11 +1,12 @@
 //! Queries about the members and the leader, answered from Raft's state.
 
 use bytes::Bytes;
+use ringlite_entries::{ClusterSettings, Member};
 use ringlite_raft::{LogIndex, Membership, NodeId};
+use ringlite_types::{Error, NodeAddress};
 
 use super::Context;
-use crate::member::Member;
-use crate::{ClusterSettings, Error, MemberStatus, NodeAddress};
+use crate::MemberStatus;
 
 impl Context {
     /// All members in the newest configuration in this node's log. A node that has just joined has

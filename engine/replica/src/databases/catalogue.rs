@@ -6,7 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::payload::DatabaseAct;
 use ringlite_raft::LogIndex;
+use ringlite_types::{DROPPED, DatabaseId, Error};
 use ringlite_vfs::{CommitPoint, ContentDigest, PageSize, WalPosition};
 
 use super::content::{FileStatus, LoggedDigests};
@@ -14,9 +17,7 @@ use super::file::FileState;
 use super::listing::Listing;
 use super::staged_pages::StagedPages;
 use crate::context::Context;
-use crate::error::DROPPED;
-use crate::payload::DatabaseAct;
-use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error, Obstacle};
+use crate::{DatabaseEffect, Obstacle};
 
 /// One database as the replica sees it.
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(crate) struct DatabaseState {
     /// The checkpoint progress of its file.
     pub(super) file: FileState,
     pub(super) status: FileStatus,
-    /// See [`DatabaseFile::is_incomplete`](crate::DatabaseFile::is_incomplete).
+    /// See [`DatabaseFile::is_incomplete`](ringlite_entries::DatabaseFile::is_incomplete).
     pub(super) is_incomplete: bool,
     /// Whether its file is from before its digest, and has not matched one yet.
     pub(super) is_unverified: bool,

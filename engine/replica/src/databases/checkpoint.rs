@@ -16,15 +16,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::writes::WriteTable;
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
 
 use super::pacing::Start;
 use super::{DatabaseState, Databases};
 use crate::context::Context;
 use crate::log_window::LogWindow;
 use crate::speculation::Speculation;
-use crate::writes::WriteTable;
-use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Effect, Obstacle};
+use crate::{DatabaseEffect, Effect, Obstacle};
 
 /// The delay before a checkpoint that readers have blocked is retried, in ticks.
 pub(super) const RETRY_TICKS: u64 = 10;

@@ -7,13 +7,13 @@
 
 use std::collections::VecDeque;
 
+use ringlite_entries::payload::DigestStep;
 use ringlite_raft::{FormatLevel, LogIndex};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{CommitPoint, ContentDigest, PageSize};
 
 use super::{Catalogue, Databases};
-use crate::DatabaseId;
 use crate::context::Context;
-use crate::payload::DigestStep;
 
 /// Whether a database's file matches the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,12 +1,10 @@
 //! Digest requests, which may wait for a log index to be applied.
 
 use ringlite_raft::LogIndex;
+use ringlite_types::{BusyReason, Error, RequestId};
 
 use super::Databases;
-use crate::Error;
 use crate::context::Context;
-use crate::error::BusyReason;
-use crate::request::RequestId;
 
 /// The maximum number of digest requests that wait for an index to be applied.
 pub const DIGESTS_WAITING_MAX: usize = 64;

@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use ringlite_entries::payload::{DatabaseChange, encode_ahead, encode_discard};
 use ringlite_raft::{EntryKind, LogIndex};
+use ringlite_types::{DatabaseId, SessionId};
 use ringlite_vfs::{Page, PageNumber, Refusal, Verdict};
 
 use super::Catalogue;
 use crate::batch::CHUNKS_IN_PART;
 use crate::context::Context;
-use crate::payload::{DatabaseChange, encode_ahead, encode_discard};
-use crate::request::SessionId;
 use crate::speculation::{LargeStep, Speculation};
-use crate::{DatabaseEffect, DatabaseId, Effect, Offer};
+use crate::{DatabaseEffect, Effect, Offer};
 
 /// For this long after another transaction's commit, chunks are half as large and sent one at a
 /// time, because the next commit has to wait for the entries before it.

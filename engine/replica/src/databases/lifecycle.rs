@@ -1,15 +1,17 @@
 //! Creating and dropping databases: the checks before a proposal, and the result of its commit.
 
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::payload::{DatabaseAct, encode_act};
 use ringlite_raft::{EntryKind, LogIndex};
+use ringlite_types::{DatabaseId, Error};
 use ringlite_vfs::{PageSize, PageSumsBuilder, first_page};
 use rusqlite::ffi;
 
 use super::content::has_digests;
 use super::file::FileState;
 use super::{Catalogue, Databases};
+use crate::DatabaseEffect;
 use crate::context::Context;
-use crate::payload::{DatabaseAct, encode_act};
-use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Error};
 
 /// How to let a node hold more databases.
 const REMEDY: &str = "raise its --memory, or if it runs a version before 0.4, its limit of file \

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ringlite_entries::DatabaseFile;
 use ringlite_raft::LogIndex;
-
-use crate::{DatabaseFile, DatabaseId};
+use ringlite_types::DatabaseId;
 
 #[derive(Debug, Default)]
 pub(super) struct Listing {

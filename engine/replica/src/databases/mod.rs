@@ -21,13 +21,6 @@ mod unverified;
 
 use std::collections::BTreeSet;
 
-use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, ContentDigest, PageSize};
-
-use crate::context::Context;
-use crate::error::BusyReason;
-use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId, Error};
 pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
 use checkpoint::Checkpoints;
 pub(crate) use checkpoint::{CheckpointInputs, Next};
@@ -41,12 +34,18 @@ pub use pacing::CheckpointPace;
 use pacing::Pacing;
 pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
+use ringlite_entries::payload::DatabaseChange;
+use ringlite_raft::LogIndex;
+use ringlite_types::{BusyReason, DatabaseId, Error};
+use ringlite_vfs::{CommitPoint, ContentDigest, PageSize};
 use snapshot::Snapshots;
 use staged_pages::StagedPages;
 pub use survey::DigestReport;
-pub(crate) use survey::Dispute;
 use survey::Surveys;
-pub(crate) use survey::propose_acts;
+pub(crate) use survey::{Dispute, propose_acts};
+
+use crate::DatabaseEffect;
+use crate::context::Context;
 
 /// The state of a replica's databases.
 #[derive(Debug)]

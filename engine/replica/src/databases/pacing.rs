@@ -7,13 +7,14 @@
 //! may be hundreds of times larger than their encoding.
 
 use ringlite_raft::Role;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::WAL_INDEX_BYTES_MIN;
 
 use super::checkpoint::{is_urgent, pending_log_bytes};
 use super::{DatabaseState, Databases};
 use crate::context::Context;
 use crate::disk_space::RESERVED_TRANSACTION_BYTES;
-use crate::{DatabaseId, DiskSpace, Obstacle};
+use crate::{DiskSpace, Obstacle};
 
 /// When a full disk keeps this many times the WALs' shared memory in use, a node reports that.
 const FULL_DISK_REPORT_FACTOR: u64 = 3;

@@ -1,12 +1,13 @@
 //! Applies committed pages to the databases. The pages of a transaction that spans several entries
 //! are collected until its last entry.
 
+use ringlite_entries::payload::DatabaseChange;
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
 
 use super::{DatabaseState, Databases};
+use crate::DatabaseEffect;
 use crate::context::Context;
-use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId};
 
 impl Databases {
     /// Discards the transactions and restores that an earlier leader has left unfinished.

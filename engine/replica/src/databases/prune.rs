@@ -4,11 +4,12 @@
 //! A workload that updates scattered pages, such as inserts into indexes, writes far fewer bytes if
 //! checkpoints are rare. Pruning makes that possible without more memory.
 
+use ringlite_types::DatabaseId;
 use ringlite_vfs::Retention;
 
 use super::{Catalogue, DatabaseState, Databases};
 use crate::context::Context;
-use crate::{Config, DatabaseEffect, DatabaseId};
+use crate::{Config, DatabaseEffect};
 
 /// A checkpoint is postponed until its frames, dropped or not, are at most this many times the
 /// memory for them. This bounds the log that is replayed after a crash.

@@ -3,10 +3,12 @@
 //! A restart does no IO and waits for no commit. It only needs a moment without a transaction, so
 //! it takes the write lock's next turn. Until it succeeds, only the wal-index grows.
 
+use ringlite_types::DatabaseId;
+
 use super::checkpoint::RETRY_TICKS;
 use super::{DatabaseState, Databases};
+use crate::Effect;
 use crate::context::Context;
-use crate::{DatabaseId, Effect};
 
 /// The memory that a checkpointed frame takes until a restart: its entries in the wal-indexes of
 /// both views, and its page number.

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ringlite_entries::payload::{DatabaseAct, RestoreId};
 use ringlite_raft::LogIndex;
+use ringlite_types::{BusyReason, DatabaseId, Error, SessionId};
 use ringlite_vfs::{PageSize, PageSumsBuilder};
 use rusqlite::ffi;
 
@@ -15,10 +17,7 @@ use super::content::has_digests;
 use super::file::FileState;
 use super::{Catalogue, check_name};
 use crate::context::Context;
-use crate::error::BusyReason;
-use crate::payload::{DatabaseAct, RestoreId};
-use crate::request::SessionId;
-use crate::{DatabaseEffect, DatabaseId, Effect, Error, file_header};
+use crate::{DatabaseEffect, Effect, file_header};
 
 /// The maximum number of concurrent restores.
 const UPLOADS_MAX: usize = 4;

@@ -17,15 +17,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringlite_entries::writes::WriteTable;
+use ringlite_entries::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
+use ringlite_types::DatabaseId;
 
 use super::content::FileStatus;
 use super::staged_pages::StagedPages;
 use super::{Catalogue, DatabaseState, Databases};
 use crate::context::Context;
-use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
-use crate::writes::WriteTable;
-use crate::{DatabaseId, DiskSpace, Effect};
+use crate::{DiskSpace, Effect};
 
 /// How long a received snapshot may wait to be installed, in ticks.
 const INSTALL_WAIT_TICKS: u64 = 1_000;

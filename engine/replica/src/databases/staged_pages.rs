@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use ringlite_entries::payload::DatabaseChange;
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
 
 use super::Databases;
+use crate::DatabaseEffect;
 use crate::context::Context;
-use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId};
 
 /// The first entry with staged pages of each database. It is the same on every node at the same
 /// applied index.

@@ -12,14 +12,15 @@
 
 use std::collections::BTreeMap;
 
+use ringlite_entries::payload::{DatabaseAct, encode_act};
 use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_types::{DatabaseId, USERS_DATABASE};
 use ringlite_vfs::ContentDigest;
 
 use super::content::FileStatus;
 use super::{Catalogue, DatabaseState, Databases};
+use crate::DatabaseEffect;
 use crate::context::Context;
-use crate::payload::{DatabaseAct, encode_act};
-use crate::{DatabaseEffect, DatabaseId, USERS_DATABASE};
 
 /// The first byte of the message. Those of deltas, holds and member reports are lower.
 const REPORT_KIND: u8 = 5;

@@ -4,10 +4,11 @@
 //! the patches for that. So the log is retained for it until the page is repaired, up to a limit.
 
 use ringlite_raft::LogIndex;
+use ringlite_types::DatabaseId;
 
 use super::{Databases, FileStatus};
+use crate::DatabaseEffect;
 use crate::context::Context;
-use crate::{DatabaseEffect, DatabaseId};
 
 impl Databases {
     pub(crate) fn note_unverified_pages(&mut self, id: DatabaseId, has_any: bool) {

@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use ringlite_entries::delta::{DeltaError, payload_bytes, require, take_bytes, take_number};
-use ringlite_entries::varint::put_number;
 use ringlite_raft::{
     Entry, EntryId, EntryKind, FRAME_BODY_BYTES_MAX, LogIndex, Message, PAYLOAD_BYTES_MAX, Term,
 };
+use ringlite_types::varint::put_number;
 
 const APPEND: u8 = 1;
 const WHOLE_PAGES: u8 = 2;

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use ringlite_entries::delta;
+use ringlite_entries::payload::{PageChange, Section};
 use ringlite_raft::{Entry, EntryId, Input as ToRaft, LogIndex, NodeId, Term};
 
 use super::unapplied::Unapplied;
@@ -12,7 +13,6 @@ use super::{BasePage, Bases, Delta, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Databases;
-use crate::payload::{PageChange, Section};
 
 /// Appends beyond this many are dropped while they wait. The leader's window bounds their
 /// size.

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ringlite_entries::delta;
+use ringlite_entries::payload::Section;
+use ringlite_entries::{delta, payload};
 use ringlite_raft::{EntryId, Input as ToRaft, LogIndex, Message, NodeId, Term};
 
 use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader};
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Catalogue;
-use crate::payload::{self, Section};
 
 /// Deltas are tried again after this long, however few entries a slow link has carried meanwhile.
 const PAUSE_TICKS_MAX: u64 = 100;

@@ -63,7 +63,7 @@ fn the_expanded_size_of_an_append_is_bounded() {
         unreachable!();
     };
     let mut delta = Vec::new();
-    crate::varint::put_number(&mut delta, 2 << 20);
+    ringlite_types::varint::put_number(&mut delta, 2 << 20);
     append.entries[1].0.payload = delta.into();
     let entry = append.entries[1].clone();
     for (count, is_valid) in [(1, true), (33, false)] {

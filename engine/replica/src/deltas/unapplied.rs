@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringlite_entries::payload;
+use ringlite_entries::payload::{PageChange, Section};
 use ringlite_raft::{EntryId, EntryKind, LogIndex};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{PageNumber, PageSize};
 
+use crate::Config;
 use crate::context::Context;
-use crate::payload::{self, PageChange, Section};
-use crate::{Config, DatabaseId};
 
 /// Beyond this many bytes the older images are dropped, and their deltas fail.
 const BYTES_MAX: usize = 32 << 20;

@@ -5,18 +5,17 @@
 //! therefore need no record of earlier steps.
 
 use bytes::Bytes;
+use ringlite_entries::Member;
 use ringlite_raft::{ChangeError, FormatLevel, MemberRole, MembershipChange, NodeId};
+use ringlite_types::{BusyReason, Error, Reply, RequestId};
 
 use super::lost_voter::{awaits_verification, loses_quorum};
 use super::reports::Reports;
 use super::roles::{Candidate, Presence, next_change};
 use super::{Members, managed};
-use crate::Error;
 use crate::context::Context;
 use crate::databases::Catalogue;
-use crate::error::BusyReason;
-use crate::member::Member;
-use crate::request::{MemberRequest, Reply, RequestId};
+use crate::request::MemberRequest;
 
 /// The maximum number of pending requests.
 const GOALS_MAX: usize = 64;

@@ -5,11 +5,12 @@
 //! the quorum: those that enlarge a database, or all of them once the logs are exhausted.
 
 use ringlite_raft::{MemberRole, NodeId};
+use ringlite_types::Error;
 use ringlite_vfs::GrowthLimit;
 
 use super::Members;
 use crate::context::Context;
-use crate::{DatabaseEffect, DiskSpace, Error};
+use crate::{DatabaseEffect, DiskSpace};
 
 /// The limit that full disks put on this leader's writes.
 #[derive(Debug, Default)]

@@ -3,8 +3,10 @@
 
 use std::collections::VecDeque;
 
+use ringlite_types::{RequestId, SessionId, SessionOptions};
+
 use super::Members;
-use crate::request::{Request, RequestId, SessionId, SessionOptions};
+use crate::request::Request;
 
 type HeldRequest = (RequestId, SessionOptions, Request);
 

@@ -5,12 +5,10 @@
 //! leader" as soon as the new leader is known.
 
 use ringlite_raft::{LogIndex, NodeId, Role, TransferError, Unfit};
+use ringlite_types::{BusyReason, Error, RequestId};
 
 use super::{Impairment, Members};
-use crate::Error;
 use crate::context::Context;
-use crate::error::BusyReason;
-use crate::request::RequestId;
 
 /// A leadership transfer in progress.
 #[derive(Debug)]

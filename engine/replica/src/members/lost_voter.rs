@@ -1,13 +1,13 @@
 //! Whether the cluster can do without the member that a change removes or demotes.
 
+use ringlite_entries::Member;
 use ringlite_raft::{MemberRole, MembershipChange, NodeId};
 
 use crate::context::Context;
-use crate::member::Member;
 
 /// How long a request for a verification lasts, and its result. Corruption may be found at any
 /// time, so each change asks again. The runtime remembers its scan for longer.
-pub(crate) const VERIFICATION_TICKS: u64 = 1_000 / crate::TICK_MS;
+pub(crate) const VERIFICATION_TICKS: u64 = 1_000 / ringlite_types::TICK_MS;
 
 /// The voter that loses its vote through a change.
 pub(super) fn voter_lost_by(change: &MembershipChange, members: &[Member]) -> Option<NodeId> {

@@ -4,13 +4,12 @@
 //! The application adds a member by id, and the node then binds its data directory to that id. It
 //! may also start an empty directory under the id of an existing member.
 
+use ringlite_entries::Member;
 use ringlite_raft::{MemberRole, MembershipChange, NodeId};
+use ringlite_types::{BusyReason, Error};
 
 use super::changes::{Step, rejected};
-use crate::Error;
 use crate::context::Context;
-use crate::error::BusyReason;
-use crate::member::Member;
 
 /// The position in the order of addition for a new member; 0 unless the cluster is managed.
 pub(super) fn next_position(context: &Context) -> u64 {

@@ -12,9 +12,8 @@
 //! Among the candidates for a vote, the leader prefers one that is not impaired, then one whose
 //! failure domain has no other voter, then the lower weight, then the lower id.
 
+use ringlite_entries::RoleTargets;
 use ringlite_raft::{MemberRole, NodeId};
-
-use crate::RoleTargets;
 
 /// The leader's view of a member, which may be itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@
 //! The first shard waits for the others before it removes a member or makes it a spare; see
 //! `after_other_shards`.
 
+use ringlite_entries::Member;
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
 use super::Members;
@@ -16,7 +17,6 @@ use super::leadership_transfer::Purpose;
 use super::lost_voter::voter_lost_by;
 use super::settings::Settings;
 use crate::context::Context;
-use crate::member::Member;
 use crate::{Guidance, Status};
 
 /// The election timeouts between a leader's first two attempts to transfer leadership to the same

@@ -9,11 +9,11 @@
 //! and without them keeps the voters and standbys that it finds.
 
 use bytes::Bytes;
+use ringlite_entries::{ClusterSettings, RoleTargets};
 use ringlite_raft::{FormatLevel, MemberRole};
 
 use super::Members;
 use crate::context::Context;
-use crate::{ClusterSettings, RoleTargets};
 
 /// The state that determines the settings, besides Raft's configuration.
 #[derive(Debug, Default)]

@@ -6,8 +6,7 @@
 //! judges by what it would lose, and by whether its own cluster still works.
 
 use ringlite_raft::EntryId;
-
-use crate::TICK_MS;
+use ringlite_types::TICK_MS;
 
 /// After its start or an election, a member needs this long to learn what its cluster has written.
 const SETTLING_TICKS: u64 = 2_000 / TICK_MS;

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use ringlite_raft::NodeId;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
-use crate::Error;
 use crate::context::Context;
 
 /// The data directories on which `ringlite recover` was run.

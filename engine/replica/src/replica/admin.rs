@@ -5,16 +5,15 @@
 //! writes would follow that entry in the log.
 
 use bytes::Bytes;
+use ringlite_entries::payload::{DatabaseAct, RestoreId};
 use ringlite_raft::Role;
+use ringlite_types::{DROPPED, DatabaseId, Error, REPLACED, Reply, RequestId};
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
 use super::Replica;
 use crate::databases::{check_name, gone, no_database};
-use crate::error::{DROPPED, REPLACED};
-use crate::payload::{DatabaseAct, RestoreId};
-use crate::request::{Admin, Reply, RequestId, Until};
-use crate::{DatabaseId, Error};
+use crate::request::{Admin, Until};
 
 impl Replica {
     pub(super) fn administer(&mut self, id: RequestId, request: Admin) {

@@ -1,13 +1,14 @@
 //! Handles committed entries. This leader's own pages are already in its WAL; those of other
 //! leaders, and of log replay, are applied.
 
+use ringlite_entries::payload;
+use ringlite_entries::payload::{DatabaseAct, RestoreId, Section};
 use ringlite_raft::{Entry, EntryKind, FormatLevel, LogIndex};
+use ringlite_types::{DROPPED, DatabaseId, REPLACED};
 
 use crate::databases::gone;
-use crate::error::{DROPPED, REPLACED};
-use crate::payload::{self, DatabaseAct, RestoreId, Section};
 use crate::speculation::LargeStep;
-use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
+use crate::{DatabaseEffect, Effect, Replica};
 
 impl Replica {
     /// Advances to the commit index `up_to`.

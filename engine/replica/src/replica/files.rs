@@ -1,13 +1,13 @@
 //! Coordinates checkpoints, snapshots and digests with clients and with the applying of entries.
 
+use ringlite_entries::{SnapshotHead, SnapshotId};
 use ringlite_raft::{LogIndex, NodeId};
+use ringlite_types::{BusyReason, Error, RequestId};
 
 use super::Replica;
+use crate::Effect;
 use crate::context::Context;
 use crate::databases::{CheckpointInputs, Databases, Next};
-use crate::error::BusyReason;
-use crate::request::RequestId;
-use crate::{Effect, Error, SnapshotHead, SnapshotId};
 
 impl Replica {
     /// Stops accepting new work, so that the database files can catch up.

@@ -2,13 +2,14 @@
 //! leadership.
 
 use ringlite_raft::{NodeId, Role, TransferOutcome};
+use ringlite_types::{Error, Reply, RequestId};
 
 use super::Replica;
 use crate::members::{
     Progress, Purpose, TransferProgress, VERIFICATION_TICKS, WantedTransfer, successor_timed_out,
 };
-use crate::request::{MemberRequest, Reply, RequestId, Until};
-use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
+use crate::request::{MemberRequest, Until};
+use crate::{ClusterEvent, DatabaseEffect, Effect};
 
 impl Replica {
     /// Handles a new Raft role, with which this node may gain or lose leadership.

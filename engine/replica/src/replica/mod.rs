@@ -11,24 +11,25 @@ mod requests;
 mod status;
 mod verification;
 
-pub use verification::RepairSource;
-
 use std::collections::BTreeSet;
 
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::writes::{SavedWrites, WriteTable};
 use ringlite_raft::{
     ConfigError, Entry, HardState, Input as ToRaft, LogIndex, Message, NodeId, Raft, RestoredLog,
     Role,
 };
+use ringlite_types::{DatabaseId, Error, Reply, RequestId, SessionId};
+pub use verification::RepairSource;
 
 use crate::clients::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::Databases;
 use crate::deltas::Deltas;
 use crate::members::{Hold, MemberReport, Members};
-use crate::request::{MayWrite, Reply, RequestId, SessionId, Until};
+use crate::request::{MayWrite, Until};
 use crate::speculation::Speculation;
-use crate::writes::{SavedWrites, WriteTable};
-use crate::{Config, DatabaseFile, DatabaseId, DigestReport, Effect, Error, Input};
+use crate::{Config, DigestReport, Effect, Input};
 
 /// A replica of a shard.
 pub struct Replica {

@@ -1,15 +1,16 @@
 //! Adds captured transactions to the batch, and turns the batch into log entries.
 
 use bytes::Bytes;
+use ringlite_entries::payload;
+use ringlite_entries::writes::Records;
 use ringlite_raft::{EntryKind, LogIndex};
+use ringlite_types::{DatabaseId, RequestId};
 use ringlite_vfs::{Capture, Reach};
 
 use super::Replica;
+use crate::DatabaseEffect;
 use crate::batch::EntryLimits;
 use crate::positions::Positions;
-use crate::request::RequestId;
-use crate::writes::Records;
-use crate::{DatabaseEffect, DatabaseId, payload};
 
 impl Replica {
     /// Has captures include their bases while entries may have patches.

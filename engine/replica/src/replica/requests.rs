@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use ringlite_entries::payload::DatabaseAct;
+use ringlite_types::{DatabaseId, Error, Reply, RequestId, SessionId, SessionOptions, Work};
 use ringlite_vfs::PageSize;
 
 use super::Replica;
 use crate::clients::{Admission, internal_request};
 use crate::databases::{check_name, no_database};
-use crate::payload::DatabaseAct;
-use crate::request::{
-    Admin, Ran, Reply, Request, RequestId, SessionId, SessionOptions, Until, Work,
-};
-use crate::{DatabaseId, Error};
+use crate::request::{Admin, Ran, Request, Until};
 
 impl Replica {
     pub(super) fn handle_request(

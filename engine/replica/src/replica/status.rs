@@ -2,19 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use ringlite_entries::{ClusterSettings, Member, SnapshotHead, SnapshotId};
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, Role};
+use ringlite_types::{DatabaseId, Error, LogPosition, NodeAddress, RequestId, SessionId};
 
 use super::Replica;
 use crate::deltas::DeltaCounts;
-use crate::files::{SnapshotHead, SnapshotId};
-use crate::member::Member;
 use crate::members::check_newcomer;
-use crate::request::{RequestId, SessionId};
-use crate::writes::LogPosition;
-use crate::{
-    ClusterSettings, DatabaseId, DatabaseStatus, Error, FormatLevels, Guidance, GuidanceStamp,
-    NodeAddress, Status,
-};
+use crate::{DatabaseStatus, FormatLevels, Guidance, GuidanceStamp, Status};
 
 impl Replica {
     /// The replica's status.
@@ -202,7 +197,7 @@ impl Replica {
     }
 
     /// Whether a checkpoint holds back the writers of one of a session's databases.
-    pub fn waits_for_checkpoint(&self, session: crate::request::SessionId) -> bool {
+    pub fn waits_for_checkpoint(&self, session: ringlite_types::SessionId) -> bool {
         let mut databases = self.clients.databases_of(session).iter();
         databases.any(|id| self.databases.waits_for_checkpoint(&self.context, *id))
     }

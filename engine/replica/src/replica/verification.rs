@@ -1,13 +1,14 @@
 //! Checks database files against the log, and keeps a node with a wrong file from serving as the
 //! leader.
 
+use ringlite_entries::payload::DatabaseAct;
 use ringlite_raft::{Input as ToRaft, LogIndex, NodeId};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{CommitPoint, ContentDigest};
 
 use super::Replica;
 use crate::databases::{FileStatus, propose_acts};
-use crate::payload::DatabaseAct;
-use crate::{DatabaseEffect, DatabaseId, DigestReport, Effect, WrongFile};
+use crate::{DatabaseEffect, DigestReport, Effect, WrongFile};
 
 /// The state of a database from which a node supplies pages and checksums to another one.
 #[derive(Clone, Copy, Debug)]
@@ -235,7 +236,10 @@ impl Replica {
         if (lost.iter()).any(|file| !file.is_vouched_for || file.has_pending_changes) {
             // All at once, because the checksums that this start has rebuilt vouch for nothing.
             let mut reason = Vec::from_iter(lost.iter().map(refusal)).join("; and ");
-            if lost.iter().any(|file| file.name == crate::USERS_DATABASE) {
+            if lost
+                .iter()
+                .any(|file| file.name == ringlite_types::USERS_DATABASE)
+            {
                 reason += ". The users cannot be restored, so add them again";
             }
             if has_standby {

@@ -6,11 +6,9 @@ use std::time::Duration;
 use futures_lite::future;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::position::Position;
-use ringlite_raft::{LogIndex, MemberRole};
-use ringlite_replica::request::{Account, Batch, BatchUse};
-use ringlite_replica::{Error, Result};
 use ringlite_sql::Access;
 use ringlite_syntax::statement_text::{is_single_query, is_single_select};
+use ringlite_types::{Account, Batch, BatchUse, Error, LogIndex, MemberRole, Result};
 use ringlite_users::{Permissions, USERS_DATABASE};
 use rusqlite::ffi;
 

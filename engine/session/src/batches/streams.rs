@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringlite_replica::Error;
-use ringlite_replica::request::{Account, Batch, BatchUse, Reply, Request, SessionCounts, Work};
+use ringlite_replica::request::Request;
+use ringlite_types::{Account, Batch, BatchUse, Error, Reply, SessionCounts, Work};
 
 use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
 use crate::machine::{Attempted, Failure};

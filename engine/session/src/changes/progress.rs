@@ -3,8 +3,7 @@
 use ringlite_changes::epochs::Cursors;
 use ringlite_changes::tables::{self, Queries as _};
 use ringlite_changes::{ChangeCursor, TABLE};
-use ringlite_replica::Result;
-use ringlite_replica::rows::Value;
+use ringlite_types::{Result, Value};
 
 use super::WatchedDatabase;
 use super::reading::unsigned;

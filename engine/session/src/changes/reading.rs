@@ -7,9 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use ringlite_changes::epochs::Cursors;
 use ringlite_changes::tables::{Queries, malformed};
 use ringlite_changes::{Change, ChangeBatch, ChangeCursor, ChangedTable, TABLE, codec};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, Result};
 use ringlite_sql::direct::Direct;
+use ringlite_types::{Error, Result, Value};
 
 /// A larger batch is read alone, and only once there is memory for it.
 const SMALL_BYTES_MAX: u64 = 256 << 10;

@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use ringlite_client::link::{LinkEnd, OpenedLink, configure_socket};
 use ringlite_protocol::link::{Link, Side};
-use ringlite_raft::LogIndex;
-use ringlite_replica::writes::WriteIds;
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::tls::BlockingStream;
+use ringlite_types::{Error, LogIndex, Result, WriteIds};
 
 use crate::machine::LEADER_TIMEOUT;
 

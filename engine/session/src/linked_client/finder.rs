@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 
 use ringlite_client::link::{LinkDialer, LinkEnd as _, OpenedLink};
 use ringlite_client::{ClientError, ClientOptions};
-use ringlite_raft::{LogIndex, Term};
-use ringlite_replica::writes::{LogPosition, WriteIds};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::transport::Transport;
+use ringlite_types::{Error, LogIndex, LogPosition, Result, Term, WriteIds};
 
 use super::connection::{ClientConnection, Probe};
 use crate::machine::LEADER_TIMEOUT;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{Reply, SessionReport, Source, TransactionState, Work, WriteTag};
-use ringlite_replica::writes::WriteIds;
-use ringlite_replica::{Error, Result};
-use ringlite_sql::settings::Setting;
+use ringlite_types::pragmas::Setting;
+use ringlite_types::{
+    Error, Reply, Result, SessionReport, Source, TransactionState, Work, WriteIds, WriteTag,
+};
 use rusqlite::ffi;
 
 use super::destination::Destination;

@@ -1,6 +1,6 @@
 //! The outcome of one attempt of a request.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 /// Why an attempt has no result.

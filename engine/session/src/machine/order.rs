@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 use super::call::Call;

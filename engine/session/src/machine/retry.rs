@@ -5,9 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_replica::request::{Attempt, WriteTag};
-use ringlite_replica::writes::{PendingWrite, WriteIds};
-use ringlite_replica::{Error, Result};
+use ringlite_types::{Attempt, Error, PendingWrite, Result, WriteIds, WriteTag};
 
 use super::failure::{Attempted, Failure};
 

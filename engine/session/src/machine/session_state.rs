@@ -3,14 +3,14 @@
 //! The next session gets the counts of the last [`SessionReport`]. If that has private state, a
 //! statement could silently use a permanent table of the same name, so calls fail until a reset.
 
-use ringlite_replica::request::{SessionCounts, SessionReport, TransactionState};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{CODE_STATE_LOST, Error, Result};
-use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::{
     calls_function, first_keyword, inserts_rows, statement_texts,
 };
 use ringlite_syntax::tokens::{is_one_of, tokens};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{
+    CODE_STATE_LOST, Error, Result, SessionCounts, SessionReport, TransactionState, Value,
+};
 use rusqlite::ffi;
 
 use super::destination::Destination;

@@ -2,11 +2,10 @@
 //!
 //! It is derived from the SQL text, since leaders do not report settings.
 
-use ringlite_replica::rows::Value;
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::tokens::{tokens, unquoted};
-
-use ringlite_sql::settings::{Setting, Settings};
+use ringlite_types::Value;
+use ringlite_types::pragmas::{Setting, Settings};
 
 /// The settings of a session.
 #[derive(Debug, Default)]

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use ringlite_replica::request::SessionReport;
-use ringlite_replica::request::TransactionState::{self as State, Begun, Open};
-use ringlite_replica::writes::WriteIds;
+use ringlite_types::TransactionState::{Begun, Open};
+use ringlite_types::{SessionReport, TransactionState as State, WriteIds};
 
 use super::*;
 

@@ -1,12 +1,12 @@
 //! The transaction as the caller has seen it, and what a call may do to it.
 
-use ringlite_replica::request::Work;
 use ringlite_syntax::statement_text::{
     commits_open_transaction, controls_transaction, ends_transaction, first_keyword, is_script,
     is_single_read, may_commit, may_create_private_state, may_leave_transaction_open,
     statement_texts,
 };
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::Work;
 
 use super::destination::Destination;
 

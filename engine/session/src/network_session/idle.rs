@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ringlite_replica::request::SessionOptions;
+use ringlite_types::SessionOptions;
 
 use super::socket::Socket;
 use super::target::Target;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_replica::request::SessionOptions;
-use ringlite_replica::writes::{LogPosition, WriteIds};
 use ringlite_runtime::lock;
 use ringlite_sql::is_cancelled;
+use ringlite_types::{LogPosition, SessionOptions, WriteIds};
 
 use super::target::{Target, connect_error};
 use crate::machine::{Attempted, Failure};

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
 use ringlite_runtime::transport::Transport;
+use ringlite_types::{Error, Result};
 use rusqlite::ffi;
 
 /// A database in a cluster, and how to log in to it.

@@ -5,12 +5,9 @@ use std::time::{Duration, Instant};
 
 use ringlite_protocol::Trailer;
 use ringlite_protocol::position::Position;
-use ringlite_raft::LogIndex;
-use ringlite_replica::Error;
-use ringlite_replica::request::{SessionCounts, SessionOptions};
-use ringlite_replica::writes::WriteIds;
 use ringlite_sql::is_cancelled;
 use ringlite_syntax::statement_text::is_single_select;
+use ringlite_types::{Error, LogIndex, SessionCounts, SessionOptions, WriteIds};
 use rusqlite::ffi;
 
 use super::idle;

@@ -5,9 +5,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_replica::request::{Replied, Request, RequestId, Work};
-use ringlite_replica::writes::WriteIds;
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::{Replied, Request};
+use ringlite_types::{Error, RequestId, Result, Work, WriteIds};
 
 use super::Session;
 use crate::calls::{Outgoing, Transport};
@@ -223,11 +222,10 @@ mod tests {
     use futures_lite::future::poll_once;
     use ringlite_node::shard::handles::ShardHandle;
     use ringlite_node::shard::readers::Readers;
-    use ringlite_raft::NodeId;
-    use ringlite_replica::NodeAddress;
     use ringlite_runtime::machine::cores::WorkerCores;
     use ringlite_runtime::{executor, transport};
-    use ringlite_sql::settings::Settings;
+    use ringlite_types::pragmas::Settings;
+    use ringlite_types::{NodeAddress, NodeId};
 
     use super::*;
     use crate::machine::Dispatch;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ringlite_protocol::{
     BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, Response, set_transaction_state,
 };
-use ringlite_replica::rows::Value;
+use ringlite_types::Value;
 
 use super::*;
 

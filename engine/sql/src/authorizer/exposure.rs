@@ -1,12 +1,12 @@
 //! The restrictions on application code that uses a session's `rusqlite::Connection`.
 
+use ringlite_changes::configuration::Command;
+use ringlite_types::pragmas::Setting;
 use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::{Connection, ffi};
 
 use crate::pragmas::switches_auto_vacuum_on;
-use crate::settings::Setting;
-use ringlite_changes::configuration::Command;
 
 /// The state of a connection that application code is using.
 pub(crate) struct Exposure {

@@ -4,8 +4,8 @@ use std::ffi::c_int;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ringlite_replica::ShardPlace;
 use ringlite_syntax::literal::quoted;
+use ringlite_types::ShardPlace;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};

@@ -3,14 +3,14 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::rc::Rc;
 
-use ringlite_replica::{Error, Result};
+use ringlite_changes::tables::{Layout, StoredColumn, log_error};
+use ringlite_types::{Error, Result};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use super::Recorder;
 use super::transaction_table::Link;
 use crate::text_functions::zero_blob::HAS_HOOK;
-use ringlite_changes::tables::{Layout, StoredColumn, log_error};
 
 type Hook = unsafe extern "C" fn(*mut c_void, *mut ffi::sqlite3, c_int, Name, Name, i64, i64);
 type Name = *const c_char;

@@ -2,18 +2,18 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Error, Result, rows::Value};
-use rusqlite::ffi;
-
-use super::retention::{Limits, Retention};
-use crate::limits::LENGTH_MAX;
-use crate::settings::Environment;
-use crate::statement::{InternalStatements, Statement, Step};
 use ringlite_changes::configuration::{Command, Configuration};
 use ringlite_changes::epochs::{self, Epoch, Now};
 use ringlite_changes::log::ChangeLog;
 use ringlite_changes::tables::{self, DEFINITION, log_error};
 use ringlite_changes::{ChangeCursor, TABLE, codec};
+use ringlite_types::{DatabaseId, Error, Result, Value};
+use rusqlite::ffi;
+
+use super::retention::{Limits, Retention};
+use crate::Environment;
+use crate::limits::LENGTH_MAX;
+use crate::statement::{InternalStatements, Statement, Step};
 
 /// Retention runs with each batch whose id is a multiple of this, and after large transactions.
 const PRUNE_EVERY: i64 = 32;

@@ -1,13 +1,13 @@
 //! Deletes the batches that exceed a stream's retention.
 
-use ringlite_replica::Result;
-
-use super::reserved_table::Table;
-use crate::statement::InternalStatements;
 use ringlite_changes::codec::LAYOUT_IDS;
 use ringlite_changes::configuration::Configuration;
 use ringlite_changes::epochs::{self, Epoch};
 use ringlite_changes::tables::{DEFINITION, Queries as _};
+use ringlite_types::Result;
+
+use super::reserved_table::Table;
+use crate::statement::InternalStatements;
 
 /// Deleting a batch writes about this much at most. Its overflow pages are only freed.
 const LEAF_BYTES: i64 = 4096;

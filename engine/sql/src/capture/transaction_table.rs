@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::rc::{Rc, Weak};
 
-use ringlite_replica::{Error, Result, rows::Value};
+use ringlite_types::{Error, Result, Value};
 use rusqlite::{Connection, ffi};
 
 use super::Recorder;

@@ -56,7 +56,7 @@ fn a_declared_type_is_stored_at_the_end_of_its_name() {
     let Some((_, Progress::Rows(stored))) = decode(&bytes, 0) else {
         panic!("it has no rows");
     };
-    let columns = ringlite_replica::rows::split_declared_types(&stored.columns);
+    let columns = ringlite_types::split_declared_types(&stored.columns);
     assert_eq!(columns, result.columns);
 }
 

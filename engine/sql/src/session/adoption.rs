@@ -5,7 +5,7 @@
 //! `writable_schema` for it, which would allow any change of the schema. The module has to trust
 //! the content of those tables, so the PRAGMA needs the same permission as a restore.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 

@@ -1,9 +1,9 @@
 //! A session's attached databases, and read snapshots across them.
 
-use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Error, Positions, rows::Value};
+use ringlite_replica::Positions;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::tokens;
+use ringlite_types::{DatabaseId, Error, LogIndex, Value};
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;

@@ -3,8 +3,8 @@
 //! SQLite applies the setting only while a database has no pages. Ringlite creates the first page
 //! with the database, so a VACUUM of the empty database applies it.
 
-use ringlite_replica::Error;
 use ringlite_syntax::literal::quoted;
+use ringlite_types::Error;
 
 use super::connection::SessionConnection;
 use crate::statement::Statement;

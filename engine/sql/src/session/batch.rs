@@ -3,15 +3,14 @@
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{
-    Error, ErrorKind,
-    request::{
-        Batch, BatchStatement, BatchUse, Executed, Nanoseconds, Outcome, StatementResult, Work,
-    },
-    rows::{PackedRows, Value},
-};
+use ringlite_replica::request::Outcome;
+use ringlite_runtime::printable::shorten;
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::reads_journal_mode;
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, Error, ErrorKind, Executed, Nanoseconds, PackedRows,
+    StatementResult, Value, Work,
+};
 use rusqlite::ffi;
 
 use super::recording::batch_reply;
@@ -20,7 +19,6 @@ use super::statement_cache::Ready;
 use super::{PAUSE_BYTES, SqlSession, Stop};
 use crate::authorizer;
 use crate::statement::{Statement, Step};
-use ringlite_runtime::printable::shorten;
 
 /// The limit for the packed rows of one statement.
 const ROWS_BYTES_MAX: usize = 64 << 20;

@@ -6,9 +6,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_replica::{Error, Result};
+use ringlite_changes::configuration::Command;
+use ringlite_changes::tables::Captured;
+use ringlite_changes::{TABLE, TRANSACTION_TABLE};
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use ringlite_types::{Error, Result};
 use rusqlite::ffi;
 
 use super::configuration::Configuration;
@@ -20,9 +23,6 @@ use crate::capture::{Recorder, Table};
 use crate::schemas::SessionDatabase;
 use crate::statement::{CapturePragma, Statement, Step, renew_schema};
 use crate::subject::Subject;
-use ringlite_changes::configuration::Command;
-use ringlite_changes::tables::Captured;
-use ringlite_changes::{TABLE, TRANSACTION_TABLE};
 
 /// The change capture of a session.
 #[derive(Default)]

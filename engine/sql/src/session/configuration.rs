@@ -2,17 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
-use ringlite_replica::Error;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::Error;
+use ringlite_types::pragmas::{Setting, Settings};
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
 use super::deferred_violations::{self, DeferredViolations};
 use crate::authorizer;
-use crate::settings::{Setting, Settings};
 use crate::statement::{Control, Statement};
 use crate::subject::{Subject, TableName};
 use crate::verb::Verb;

@@ -5,21 +5,21 @@ use std::ffi::{CStr, c_int};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringlite_replica::request::{Executed, SessionCounts};
-use ringlite_replica::{Error, Positions};
-use ringlite_statistics::Tracker;
+use ringlite_replica::Positions;
+use ringlite_types::{Error, Executed, SessionCounts};
 use ringlite_vfs::Database;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 
 use super::connection_setup::{cannot_open, configure, connection_to, corruption_error};
+use crate::Environment;
 use crate::authorizer::Policy;
 use crate::capture::transaction_table;
 use crate::counts::{self, Counts};
 use crate::joint_commit::JointCommits;
 use crate::schemas::SessionDatabase;
-use crate::settings::Environment;
 use crate::statement::{InternalStatements, Statement, Step, renew_schema};
+use crate::statistics::Tracker;
 use crate::watch::{Stopper, Watch};
 
 /// An internal statement that stays compiled.

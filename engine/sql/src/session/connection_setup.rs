@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 use std::sync::Arc;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use ringlite_vfs::{Database, VfsError};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, ffi};

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ringlite_replica::Error;
-use ringlite_replica::request::RowLimit;
-use ringlite_replica::rows::{Column, RowBatch, Value};
+use ringlite_types::{Column, Error, RowBatch, RowLimit, Value};
 
 use super::connection::SessionConnection;
 use super::read_validation::{ReadValidation, RecordedRead};

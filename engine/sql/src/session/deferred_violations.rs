@@ -5,11 +5,10 @@
 //! transaction that has both is therefore unreliable, and its commit checks the rows instead.
 
 use ringlite_changes::tables::Queries as _;
-use ringlite_replica::Error;
-use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Error, Value};
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;

@@ -1,7 +1,7 @@
 //! `PRAGMA delete_database`, with which dqlite clients drop the database that they have open:
 //! `BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT`.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;

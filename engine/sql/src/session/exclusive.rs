@@ -5,18 +5,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::{
-    Error,
-    request::Executed,
-    rows::{Column, Value},
-    writes::WriteId,
-};
+use ringlite_types::{Column, Error, Executed, Value, WriteId};
 use rusqlite::{Connection, ffi};
 
-use super::exposure;
 use super::script::Script;
 use super::statement_cache::{Home, Ready};
-use super::{SqlSession, Stop};
+use super::{SqlSession, Stop, exposure};
 use crate::authorizer::Exposure;
 use crate::progress;
 use crate::statement::{Control, Statement, Step};

@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{
-    BusyReason, Error,
-    request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
-    rows::Value,
-};
+use ringlite_replica::request::Outcome;
 use ringlite_syntax::normalise::normalise;
+use ringlite_types::{BusyReason, Error, Reply, RowLimit, Source, StatementId, Value, Work};
 use rusqlite::ffi;
 
 use super::cursor::Cursor;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::ffi::c_void;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 use rusqlite::{Connection, ffi};
 
 use super::connection::SessionConnection;

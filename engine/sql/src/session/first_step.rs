@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::request::{Account, SessionCounts};
-use ringlite_replica::{Error, rows::Value};
+use ringlite_types::{Account, Error, SessionCounts, Value};
 use rusqlite::ffi;
 
 use super::change_capture::ChangeCapture;

@@ -2,8 +2,7 @@
 //!
 //! `docs/FORMAT.md` specifies its columns.
 
-use ringlite_replica::writes::StoredKey;
-use ringlite_replica::{Result, rows::Value};
+use ringlite_types::{Result, StoredKey, Value};
 
 use super::adoption::allow_schema_writes;
 use super::connection::SessionConnection;

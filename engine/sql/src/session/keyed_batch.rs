@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, Work};
-use ringlite_replica::writes::StoredKey;
+use ringlite_replica::request::Outcome;
+use ringlite_types::{Batch, Error, Nanoseconds, Reply, StatementResult, StoredKey, Work};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 

@@ -1,12 +1,12 @@
 //! Asks SQLite what a session has left in its connection.
 
-use ringlite_replica::{Error, rows::Value};
+use ringlite_types::pragmas::Setting;
+use ringlite_types::{Error, Value};
 use rusqlite::ffi;
 
 use super::configuration::defers_foreign_keys;
 use super::connection::{Control, SessionConnection};
 use crate::authorizer;
-use crate::settings::Setting;
 use crate::statement::Step;
 
 impl SessionConnection {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 use super::connection::SessionConnection;
 use crate::access::{Access, Allowed, Needs};

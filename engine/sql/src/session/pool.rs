@@ -12,9 +12,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use ringlite_replica::Error;
 use ringlite_replica::request::ConnectionState;
 use ringlite_runtime::lock;
+use ringlite_types::Error;
+use ringlite_types::pragmas::Settings;
 
 use super::change_capture::ChangeCapture;
 use super::connection::SessionConnection;
@@ -22,11 +23,11 @@ use super::key_table::KeyTable;
 use super::statement_cache::Statements;
 use super::value::Session;
 use super::{SqlSession, configuration};
+use crate::Environment;
 use crate::authorizer::{self, Policy};
 use crate::depth::guarded;
 use crate::schemas::SessionDatabase;
 use crate::scouts::TimedScout;
-use crate::settings::{Environment, Settings};
 
 /// A pool keeps one spare connection for each of its sessions, or this many if that is more.
 const SPARES_MIN: usize = 16;

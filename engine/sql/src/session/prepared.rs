@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{BusyReason, Error, request::StatementId};
+use ringlite_types::{BusyReason, Error, StatementId};
 use rusqlite::ffi;
 
 use crate::memory::{Charge, Consumer, has_room_for_statement};

@@ -10,14 +10,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::Error;
-use ringlite_replica::rows::{Column, PackedRows, Value, ValueRef};
+use ringlite_types::pragmas::Setting;
+use ringlite_types::{Column, Error, PackedRows, Value, ValueRef};
 use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::configuration::defers_foreign_keys;
 use super::connection::SessionConnection;
-use crate::settings::Setting;
 use crate::statement::{Control, Statement, Step};
 
 /// The limits for validation: the number of reads, the bytes of their results, texts and

@@ -1,19 +1,16 @@
 //! Tagged writes in a session: recording their progress at each commit, and resuming from it.
 
-use ringlite_replica::{
-    request::{
-        Batch, Executed, Nanoseconds, Outcome, RecordedWork, Reply, RowLimit, SessionCounts,
-        Source, StatementResult, Work,
-    },
-    rows::split_declared_types,
-    writes::{StoredKey, WriteId},
+use ringlite_replica::request::Outcome;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{
+    Batch, Executed, Nanoseconds, RecordedWork, Reply, RowLimit, SessionCounts, Source,
+    StatementResult, StoredKey, Work, WriteId, split_declared_types,
 };
 
 use super::connection::SessionConnection;
 use super::replay::check_replay;
 use crate::access::Access;
 use crate::progress::{self, BatchEncoder, Progress, ResumePoint};
-use crate::settings::Settings;
 use crate::statement::Statement;
 use crate::{authorizer, counts};
 

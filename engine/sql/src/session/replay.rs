@@ -3,9 +3,9 @@
 //! A record does not list the permissions that its request has used. The repeated request has the
 //! same statements, though, so they are compiled again under the current permissions.
 
-use ringlite_replica::request::{StatementResult, Work};
-use ringlite_replica::{Error, Result};
 use ringlite_syntax::statement_text::statement_starts;
+use ringlite_types::{Error, Result, StatementResult, Work};
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::connection::SessionConnection;
@@ -13,7 +13,6 @@ use super::script::Script;
 use crate::access::{Access, not_authorized};
 use crate::progress::Progress;
 use crate::statement::{Special, Statement};
-use ringlite_users::Permissions;
 
 /// Checks that the account may receive the result that was stored for `owner`'s attempt of `work`.
 pub(super) fn check_replay(

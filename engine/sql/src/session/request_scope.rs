@@ -4,8 +4,7 @@
 //! So a statement fails if it reads a count that the request has not set, or if it creates state
 //! that the request leaves behind.
 
-use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, StatementResult};
+use ringlite_types::{Batch, Error, StatementResult};
 use rusqlite::ffi;
 
 use super::SqlSession;

@@ -1,6 +1,6 @@
 //! Makes a group of internal statements atomic within the client's transaction.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 use super::configuration::Configuration;
 use super::connection::SessionConnection;

@@ -2,8 +2,8 @@
 
 use std::cell::OnceCell;
 
-use ringlite_replica::Error;
 use ringlite_syntax::statement_text::statement_starts;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 /// A text of any number of statements.

@@ -180,8 +180,8 @@ impl Statements {
 mod tests {
     use std::time::Duration;
 
-    use ringlite_replica::request::{MayWrite, Outcome, RequestId, Source, Work};
-
+    use ringlite_replica::request::{MayWrite, Outcome};
+    use ringlite_types::{RequestId, Source, Work};
     use rusqlite::ffi;
 
     use super::*;

@@ -3,7 +3,7 @@
 //! Other connections load statistics only with the schema. So the transaction that renews them also
 //! raises the schema version.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
 
 use super::connection::SessionConnection;
 use crate::statement::Statement;

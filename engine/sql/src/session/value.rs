@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::request::{SessionCounts, SessionOptions};
-use ringlite_replica::{Error, Positions};
-use ringlite_statistics::Postponed;
+use ringlite_replica::Positions;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, SessionCounts, SessionOptions};
 
 use super::configuration::Configuration;
 use super::permissions::PermissionChecks;
@@ -13,7 +13,7 @@ use super::pool::Pool;
 use super::prepared::PreparedTexts;
 use crate::access::Access;
 use crate::memory::Reservation;
-use crate::settings::Settings;
+use crate::statistics::Postponed;
 
 /// A session, without a connection. [`Session::connect`] gives it one.
 pub(crate) struct Session {

@@ -3,8 +3,8 @@
 
 use std::ffi::CStr;
 
-use ringlite_replica::Error;
 use ringlite_syntax::literal::quoted;
+use ringlite_types::Error;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 

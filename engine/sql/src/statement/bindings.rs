@@ -6,7 +6,7 @@
 
 use std::ffi::c_int;
 
-use ringlite_replica::{Error, rows::Value};
+use ringlite_types::{Error, Value};
 use rusqlite::ffi;
 
 use super::{Statement, text_at};

@@ -7,13 +7,13 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringlite_replica::request::Account;
-use ringlite_statistics::{CallEnd, Meter};
 use ringlite_syntax::normalise::{fingerprint, normalise};
+use ringlite_types::Account;
 use rusqlite::ffi;
 
 use super::Statement;
 use crate::authorizer::{Call, Observed};
+use crate::statistics::{CallEnd, Meter};
 use crate::watch::Stopper;
 
 /// A call that has not ended.

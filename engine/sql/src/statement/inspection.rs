@@ -4,7 +4,8 @@
 //! recompile an outdated statement within a step and run the new program immediately, so the
 //! authorizer rejects that, and the statement is recompiled and inspected here instead.
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::{Failure, Statement, Step};
@@ -13,7 +14,6 @@ use crate::authorizer::{self, Call, Denial};
 use crate::last_error::last_error;
 use crate::program::Program;
 use crate::schemas::schemas;
-use ringlite_users::Permissions;
 
 /// How often a statement is recompiled for one step. SQLite has the same limit.
 pub(super) const RECOMPILATIONS_MAX: usize = 50;

@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
-use ringlite_replica::{Result, rows::Value};
+use ringlite_changes::tables::Queries;
+use ringlite_types::{Result, Value};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::{Statement, Step};
 use crate::authorizer::{self, Call};
 use crate::depth::GuardedDrop;
-use ringlite_changes::tables::Queries;
 
 /// Runs statements that need no permissions, and that bypass the session's bookkeeping.
 #[derive(Clone)]

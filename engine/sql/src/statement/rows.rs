@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{
-    Error,
-    rows::{Column, ColumnKind, Value},
-};
+use ringlite_types::{Column, ColumnKind, Error, Value};
 use rusqlite::ffi;
 use rusqlite::types::ValueRef;
 

@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::path::Path;
 
-use ringlite_replica::Error;
+use ringlite_types::Error;
+use ringlite_users::Permissions;
 use rusqlite::ffi;
 
 use super::{Statement, Step, explained};
 use crate::authorizer::{self, Call};
 use crate::schemas::schemas;
-use ringlite_users::Permissions;
 
 impl Statement {
     /// Adds the permissions for a statement that writes without reporting an action to the

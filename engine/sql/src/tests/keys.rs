@@ -1,7 +1,6 @@
 //! Idempotency keys in their database's table.
 
-use ringlite_replica::request::{Attempt, Batch, RecordedWork, StatementResult};
-use ringlite_replica::writes::{StoredKey, WriteIds};
+use ringlite_types::{Attempt, Batch, RecordedWork, StatementResult, StoredKey, WriteIds};
 
 use super::interrupts::stop_after;
 use super::requests::request;

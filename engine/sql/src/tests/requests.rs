@@ -1,6 +1,6 @@
 //! Batches that are whole requests, on a session that has served others.
 
-use ringlite_replica::request::{Batch, BatchStatement, BatchUse, StatementResult};
+use ringlite_types::{Batch, BatchStatement, BatchUse, StatementResult};
 
 use super::*;
 

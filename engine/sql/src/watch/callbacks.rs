@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_replica::Error;
 use ringlite_runtime::lock;
+use ringlite_types::Error;
 use rusqlite::ffi;
 
 use super::Watch;

@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use ringlite_replica::writes::WriteId;
+use ringlite_entries::writes::commit_note;
 use ringlite_runtime::lock;
+use ringlite_types::WriteId;
 use ringlite_vfs::CommitNote;
 
 use super::atomic_enum::{AtomicEnum, Byte};
@@ -113,7 +114,7 @@ impl Commits {
     /// Later commits belong to this write, with progress that is known in advance.
     pub(crate) fn record_with(&self, id: WriteId, progress: &[u8]) {
         let note = CommitNote::default();
-        note.complete(id.note(progress));
+        note.complete(commit_note(id, progress));
         *self.notes() = Notes {
             id: None,
             note: Some(note),
@@ -127,7 +128,7 @@ impl Commits {
         if let Some(id) = notes.id
             && let Some(note) = notes.note.take()
         {
-            note.complete(id.note(&progress()));
+            note.complete(commit_note(id, &progress()));
             self.set_grace(0);
         }
     }

@@ -5,8 +5,7 @@ use std::ffi::{CStr, c_int, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicPtr, Ordering};
 
-use ringlite_replica::request::{Source, Work};
-use ringlite_replica::rows::Value;
+use ringlite_types::{Source, Value, Work};
 use rusqlite::{Connection, ffi};
 
 use super::Watch;

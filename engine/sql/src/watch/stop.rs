@@ -4,12 +4,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use ringlite_replica::{Error, request::StopReason};
+use ringlite_replica::request::StopReason;
 use ringlite_runtime::lock;
-use ringlite_statistics::Tracker;
+use ringlite_types::Error;
 use rusqlite::{InterruptHandle, ffi};
 
 use super::Watch;
+use crate::statistics::Tracker;
 
 /// A stop reason is stored as its position here, counting from 1. Zero means none.
 const REASONS: [StopReason; 7] = [

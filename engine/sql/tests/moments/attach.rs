@@ -1,15 +1,15 @@
 //! Sessions with several databases, and transactions over them.
 
+use ringlite_entries::payload::{Section, decode};
 use ringlite_raft::{Entry, EntryKind};
+use ringlite_replica::request::{Admin, Request};
+use ringlite_replica::{Config, Input};
+use ringlite_sql::Paused;
+use ringlite_types::{Error, Reply, RequestId, RowLimit, SessionId, Value};
 use rusqlite::ffi;
 
 use super::test_node::{TestNode, WorkerStop, next_leader_begins, receive, sql_request};
 use super::{INSERT, WHOLE, is_not_leader};
-use ringlite_replica::payload::{Section, decode};
-use ringlite_replica::request::{Admin, Reply, Request, RequestId, RowLimit, SessionId};
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Config, Error, Input};
-use ringlite_sql::Paused;
 
 const BOTH: &str = "BEGIN; INSERT INTO main.t VALUES (NULL, 'x');
                     INSERT INTO other.t VALUES (NULL, 'x'); COMMIT";
@@ -71,7 +71,7 @@ fn error(node: &mut TestNode, session: SessionId, sql: &str) -> Error {
     node.reply(id).expect_err(sql)
 }
 
-fn integer(reply: ringlite_replica::Result<Reply>) -> i64 {
+fn integer(reply: ringlite_types::Result<Reply>) -> i64 {
     match reply {
         Ok(Reply::Rows(batch)) => match batch.rows[0][0] {
             Value::Integer(integer) => integer,

@@ -1,10 +1,10 @@
 //! Batches of statements, as HTTP and Hrana send them.
 
 use ringlite_replica::Input;
-use ringlite_replica::request::{
-    Batch, BatchStatement, BatchUse, Reply, Request, RequestId, SessionId, StatementResult, Work,
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, Reply, RequestId, SessionId, StatementResult, ValueRef, Work,
 };
-use ringlite_replica::rows::ValueRef;
 
 use super::INSERT;
 use super::test_node::TestNode;

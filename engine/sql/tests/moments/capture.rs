@@ -1,7 +1,7 @@
 //! Members that were built without change capture.
 
-use ringlite_raft::{FormatLevel, NodeId};
-use ringlite_replica::{ClusterEvent, Guidance, ShardPlace};
+use ringlite_replica::{ClusterEvent, Guidance};
+use ringlite_types::{FormatLevel, NodeId, ShardPlace};
 
 use super::Input;
 use super::test_node::TestNode;

@@ -1,8 +1,8 @@
 //! Checkpoints and WAL restarts next to commits: pacing, throttling, and frames that are carried
 //! over.
 
-use ringlite_replica::request::SessionId;
-use ringlite_replica::{CheckpointPace, Error, Input};
+use ringlite_replica::{CheckpointPace, Input};
+use ringlite_types::{Error, SessionId};
 
 use crate::test_node::TestNode;
 use crate::{WHOLE, next_leader_begins, receive};

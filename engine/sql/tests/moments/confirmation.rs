@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::Input;
-use ringlite_replica::request::{
-    Batch, BatchStatement, BatchUse, Request, SessionId, SessionReport, Work,
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, LogIndex, NodeId, SessionId, SessionReport, Term, Work,
 };
 
 use super::INSERT;

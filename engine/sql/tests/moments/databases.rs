@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ringlite_raft::{
-    Entry, EntryId, EntryKind, HardState, LogIndex, Message, RestoredLog, Term, TermRun,
+use ringlite_entries::payload::{
+    DatabaseAct, RestoreId, Section, decode, encode_act, ended_databases,
 };
+use ringlite_raft::{Entry, EntryKind, HardState, Message, RestoredLog, TermRun};
+use ringlite_replica::request::{Admin, Request};
+use ringlite_replica::{DatabaseEffect, Driver, Effect, Input, Replica};
+use ringlite_types::{DatabaseId, EntryId, Error, LogIndex, Reply, RequestId, SessionId, Term};
 use ringlite_vfs::PageSize;
 
 use super::test_node::{TestNode, next_leader_begins, node_1, receive, sql_request};
 use super::{INSERT, WHOLE, is_not_leader, stream};
-use ringlite_replica::payload::{
-    DatabaseAct, RestoreId, Section, decode, encode_act, ended_databases,
-};
-use ringlite_replica::request::{Admin, Reply, Request, RequestId, SessionId};
-use ringlite_replica::{DatabaseEffect, DatabaseId, Driver, Effect, Error, Input, Replica};
 
 const ADMIN: SessionId = SessionId(900);
 
@@ -101,7 +100,7 @@ fn a_drop_that_is_lost_with_leadership_has_no_effect() {
     node.query(
         session,
         "INSERT INTO t VALUES (7, 'x'), (8, 'x') RETURNING id",
-        ringlite_replica::request::RowLimit::Batches { bytes: 1 },
+        ringlite_types::RowLimit::Batches { bytes: 1 },
     );
     let second = node.open(2);
     let parked = node.execute(second, INSERT);

@@ -1,6 +1,6 @@
 //! When transactions that start with a plain BEGIN get the write lock.
 
-use ringlite_replica::request::{Account, Reply, RequestId, SessionId, SessionOptions};
+use ringlite_types::{Account, Reply, RequestId, SessionId, SessionOptions};
 
 use super::test_node::{TestNode, sql_request};
 use super::{INSERT, WHOLE};
@@ -59,7 +59,7 @@ fn a_transaction_predicted_to_write_gets_the_lock_before_it_reads() {
     let Ok(Reply::Rows(batch)) = node.reply(waits) else {
         panic!("it has read");
     };
-    assert_eq!(batch.rows, [[ringlite_replica::rows::Value::Integer(1)]]);
+    assert_eq!(batch.rows, [[ringlite_types::Value::Integer(1)]]);
     execute(&mut node, other, INSERT).unwrap();
     execute(&mut node, other, "COMMIT").unwrap();
     assert_eq!(node.rows(), 2);

@@ -1,10 +1,10 @@
 //! Page deltas between a leader and a follower, both with real SQL.
 
-use ringlite_raft::{Entry, FormatLevel, Message, NodeId};
+use ringlite_raft::{Entry, Message};
 use ringlite_replica::Config;
 use ringlite_replica::deltas::DeltaCounts;
-use ringlite_replica::request::{Attempt, Request, Source, Work};
-use ringlite_replica::writes::WriteIds;
+use ringlite_replica::request::Request;
+use ringlite_types::{Attempt, FormatLevel, NodeId, Source, Work, WriteIds};
 
 use super::test_node::{BaseFault, TestNode, receive};
 use super::{Input, SessionId};

@@ -1,13 +1,14 @@
 //! Tagged writes: replay, resumption, fences and expiry.
 
-use ringlite_raft::{LogIndex, Message, Term};
-use ringlite_replica::payload::{self, Section};
-use ringlite_replica::request::{
-    Attempt, Executed, Reply, Request, RequestId, RowLimit, SessionId, Source, Work, WriteTag,
+use ringlite_entries::payload;
+use ringlite_entries::payload::Section;
+use ringlite_raft::Message;
+use ringlite_replica::Input;
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    Attempt, Error, Executed, LogIndex, PendingWrite, Reply, RequestId, Result, RowLimit,
+    SessionId, Source, Term, Value, Work, WriteIds, WriteTag,
 };
-use ringlite_replica::rows::Value;
-use ringlite_replica::writes::{PendingWrite, WriteIds};
-use ringlite_replica::{Error, Input, Result};
 
 use super::batches::{ENDLESS, batch};
 use super::test_node::{TestNode, receive};

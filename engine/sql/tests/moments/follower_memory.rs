@@ -1,7 +1,7 @@
 //! A follower limits its memory: it delays appends, and waits before it applies entries.
 
-use ringlite_raft::NodeId;
 use ringlite_replica::{Config, DiskSpace, Obstacle};
+use ringlite_types::NodeId;
 
 use super::deltas::Pair;
 use super::test_node::receive;

@@ -1,8 +1,9 @@
 //! Reads that wait for a follower to catch up.
 
-use ringlite_raft::{LogIndex, Message, Term};
+use ringlite_raft::Message;
 use ringlite_replica::Input;
-use ringlite_replica::request::{Reply, Request, RequestId, SessionId};
+use ringlite_replica::request::Request;
+use ringlite_types::{LogIndex, Reply, RequestId, SessionId, Term};
 
 use super::is_not_leader;
 use super::test_node::{TestNode, receive};

@@ -1,14 +1,15 @@
 //! The format level: when it rises, and which nodes it excludes.
 
-use ringlite_raft::{
-    Configuration, Entry, EntryId, EntryKind, FormatLevel, LogIndex, MemberRole, Message, NodeId,
-    Role, Term,
+use ringlite_entries::ClusterSettings;
+use ringlite_raft::{Configuration, Entry, EntryKind, Message, Role};
+use ringlite_replica::request::{MemberRequest, Request};
+use ringlite_replica::{Config, Guidance};
+use ringlite_types::{
+    EntryId, FormatLevel, LogIndex, MemberRole, NodeId, Reply, SessionId, ShardPlace, Term,
 };
 
 use super::Input;
 use super::test_node::{TestNode, receive};
-use ringlite_replica::request::{MemberRequest, Reply, Request, SessionId};
-use ringlite_replica::{ClusterSettings, Config, Guidance, ShardPlace};
 
 const OLDEST: FormatLevel = FormatLevel::OLDEST_SERVED;
 /// The level of a future version.

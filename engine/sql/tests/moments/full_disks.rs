@@ -1,13 +1,16 @@
 //! Disks that are nearly full.
 
-use ringlite_raft::{Entry, EntryId, EntryKind, FormatLevel, LogIndex, Message, NodeId, Term};
+use ringlite_entries::payload::{DatabaseAct, encode_act};
+use ringlite_raft::{Entry, EntryKind, Message};
+use ringlite_replica::request::Request;
+use ringlite_replica::{DiskSpace, Guidance};
+use ringlite_types::{
+    EntryId, Error, FormatLevel, LogIndex, NodeId, Reply, SessionId, ShardPlace, Term,
+};
+use ringlite_vfs::PageSize;
 
 use super::test_node::{TestNode, receive};
 use super::{INSERT, Input, WHOLE};
-use ringlite_replica::payload::{DatabaseAct, encode_act};
-use ringlite_replica::request::{Reply, Request, SessionId};
-use ringlite_replica::{DiskSpace, Error, Guidance, ShardPlace};
-use ringlite_vfs::PageSize;
 
 const FULL: u64 = 0;
 const AMPLE: u64 = 1 << 40;

@@ -1,9 +1,9 @@
 //! Large transactions, which enter the log in chunks.
 
+use ringlite_entries::payload::{Section, decode};
 use ringlite_raft::EntryKind;
-use ringlite_replica::payload::{Section, decode};
-use ringlite_replica::request::{Reply, RowLimit};
-use ringlite_replica::{Config, Error};
+use ringlite_replica::Config;
+use ringlite_types::{Error, Reply, RowLimit};
 use ringlite_vfs::VfsOptions;
 
 use super::test_node::{TestNode, next_leader_begins, receive};

@@ -1,13 +1,12 @@
 //! Statements that continue on a worker, and how their commits affect other sessions.
 
-use ringlite_raft::{Message, NodeId};
+use ringlite_raft::Message;
+use ringlite_replica::request::{Admin, MemberRequest, Request};
+use ringlite_replica::{Config, Input};
+use ringlite_types::{Error, NodeId, Reply, RequestId, Result, RowLimit, SessionId, Source, Work};
 
 use super::test_node::TestNode;
 use super::{INSERT, WHOLE, is_not_leader};
-use ringlite_replica::request::{
-    Admin, MemberRequest, Reply, Request, RequestId, RowLimit, SessionId, Source, Work,
-};
-use ringlite_replica::{Config, Error, Input, Result};
 
 /// Runs long enough to move to a worker, and inserts one row.
 pub(super) const LONG_INSERT: &str =
@@ -37,14 +36,14 @@ fn commit_everything(node: &mut TestNode) {
     }
 }
 
-fn is_interrupted(reply: &ringlite_replica::Result<Reply>) -> bool {
+fn is_interrupted(reply: &ringlite_types::Result<Reply>) -> bool {
     matches!(reply, Err(Error::Sqlite { code, .. }) if *code == rusqlite::ffi::SQLITE_INTERRUPT)
 }
 
-fn count(reply: ringlite_replica::Result<Reply>) -> i64 {
+fn count(reply: ringlite_types::Result<Reply>) -> i64 {
     match reply {
         Ok(Reply::Rows(batch)) => match batch.rows[0][0] {
-            ringlite_replica::rows::Value::Integer(count) => count,
+            ringlite_types::Value::Integer(count) => count,
             ref other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
@@ -71,7 +70,7 @@ fn others_read_and_write_elsewhere_while_a_statement_is_on_a_worker() {
     };
     assert_eq!(
         batch.rows[0][1],
-        ringlite_replica::rows::Value::Integer(0),
+        ringlite_types::Value::Integer(0),
         "its snapshot is from before"
     );
 }
@@ -491,7 +490,7 @@ fn a_stream_moves_to_a_worker_between_two_batches() {
         id = next;
     }
     let numbers: Vec<_> = [1, 40_001, 80_001]
-        .map(ringlite_replica::rows::Value::Integer)
+        .map(ringlite_types::Value::Integer)
         .into();
     assert_eq!(rows, numbers);
 }

@@ -1,10 +1,11 @@
 //! No statement of a transaction runs after the node or SQLite has rolled that transaction back.
 
-use ringlite_replica::request::{
-    Batch, BatchStatement, BatchUse, Reply, Request, RequestId, SessionId, SessionOptions,
+use ringlite_replica::Input;
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    Batch, BatchStatement, BatchUse, Error, Reply, RequestId, SessionId, SessionOptions,
     StatementResult, TransactionState, Work,
 };
-use ringlite_replica::{Error, Input};
 
 use super::test_node::TestNode;
 use super::{INSERT, WHOLE};

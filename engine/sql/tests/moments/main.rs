@@ -29,11 +29,13 @@ mod snapshots;
 mod surveys;
 mod test_node;
 
-use ringlite_raft::{Entry, EntryId, EntryKind, LogIndex, Message, Term};
-
-use ringlite_replica::payload::{DatabaseAct, encode_act};
-use ringlite_replica::request::{Reply, Request, RequestId, RowLimit, SessionId, Source, Work};
-use ringlite_replica::{Error, Input};
+use ringlite_entries::payload::{DatabaseAct, encode_act};
+use ringlite_raft::{Entry, EntryKind, Message};
+use ringlite_replica::Input;
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    EntryId, Error, LogIndex, Reply, RequestId, RowLimit, SessionId, Source, Term, Work,
+};
 use test_node::{TestNode, heartbeat_reply, next_leader_begins, receive, sql_request};
 
 const INSERT: &str = "INSERT INTO t VALUES (NULL, 'x')";
@@ -94,7 +96,7 @@ fn a_leader_that_was_rolled_back_and_leads_again_answers_reads() {
 
 /// An entry that needs no disk space.
 fn drop_entry(index: u64, term: u64) -> Entry {
-    let database = ringlite_replica::DatabaseId(LogIndex(99));
+    let database = ringlite_types::DatabaseId(LogIndex(99));
     Entry {
         term: Term(term),
         index: LogIndex(index),

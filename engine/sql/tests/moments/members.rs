@@ -1,11 +1,12 @@
 //! Membership changes and leadership transfers.
 
-use ringlite_raft::{FormatLevel, MemberRole, Message, NodeId};
+use ringlite_raft::Message;
+use ringlite_replica::ClusterEvent;
+use ringlite_replica::request::MemberRequest;
+use ringlite_types::{Error, FormatLevel, MemberRole, NodeId, Reply, RequestId, SessionId};
 
 use super::test_node::{TestNode, sql_request};
 use super::{INSERT, Input, Request};
-use ringlite_replica::request::{MemberRequest, Reply, RequestId, SessionId};
-use ringlite_replica::{ClusterEvent, Error};
 
 fn is_asked_to_campaign(node: &TestNode) -> bool {
     let mut sent = node.sent.iter();

@@ -1,10 +1,12 @@
 //! Requests that end early after a part of them is committed. They must not report that they had no
 //! effect.
 
+use ringlite_replica::request::{Admin, Request};
+use ringlite_replica::{Config, Input};
+use ringlite_types::{Error, Reply, RequestId, RowLimit, SessionId};
+
 use super::test_node::TestNode;
 use super::{INSERT, WHOLE, is_not_leader};
-use ringlite_replica::request::{Admin, Reply, Request, RequestId, RowLimit, SessionId};
-use ringlite_replica::{Config, Error, Input};
 
 /// Writes to its own database, and then has to wait for the write lock of another one.
 const SCRIPT: &str = "INSERT INTO t VALUES (NULL, 'x'); ATTACH 'b' AS other;

@@ -1,8 +1,9 @@
 //! A leader priority never costs availability.
 
-use ringlite_raft::{LogIndex, Message, NodeId, Term};
-use ringlite_replica::request::{MemberRequest, Request, SessionId};
+use ringlite_raft::Message;
+use ringlite_replica::request::{MemberRequest, Request};
 use ringlite_replica::{Impairment, MemberReport};
+use ringlite_types::{LogIndex, NodeId, SessionId, Term};
 
 use super::Input;
 use super::test_node::{TestNode, receive};

@@ -1,9 +1,10 @@
 //! Waiting requests resume one at a time, so that clock, disk and peer events are handled between
 //! them.
 
+use ringlite_types::{Reply, RequestId, SessionId};
+
 use super::test_node::{TestNode, sql_request};
 use super::{INSERT, Input};
-use ringlite_replica::request::{Reply, RequestId, SessionId};
 
 const WRITERS: u64 = 4;
 

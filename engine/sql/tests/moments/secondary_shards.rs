@@ -1,11 +1,11 @@
 //! How the other shards follow the guidance of the first one.
 
-use ringlite_raft::{FormatLevel, Message, NodeId, Role};
+use ringlite_raft::{Message, Role};
+use ringlite_replica::{Guidance, MemberReport, Status, follows};
+use ringlite_types::{FormatLevel, NodeId, SessionId, ShardPlace};
 
 use super::test_node::{TestNode, receive};
 use super::{INSERT, Input};
-use ringlite_replica::request::SessionId;
-use ringlite_replica::{Guidance, MemberReport, ShardPlace, Status, follows};
 
 /// The leader of the second shard.
 fn leading() -> TestNode {
@@ -123,7 +123,7 @@ fn a_removed_node_gives_up_leadership_without_a_known_first_leader() {
 #[test]
 fn a_node_that_is_about_to_stop_does_not_campaign() {
     let is_sent_to: fn(&TestNode) -> Input = |node| {
-        let term = ringlite_raft::Term(node.replica().status().term);
+        let term = ringlite_types::Term(node.replica().status().term);
         receive(3, Message::TimeoutNow { term })
     };
     let lost: fn(&TestNode) -> Input = |_| Input::PeerLost { peer: NodeId(3) };

@@ -1,10 +1,11 @@
 //! Several threads share one session, and no thread's request may join another one's transaction.
 
+use ringlite_replica::Input;
+use ringlite_types::{Error, Reply, RequestId, SessionId, TransactionState};
+
 use super::long_runs::LONG_INSERT;
 use super::test_node::TestNode;
 use super::{INSERT, WHOLE};
-use ringlite_replica::request::{Reply, RequestId, SessionId, TransactionState};
-use ringlite_replica::{Error, Input};
 
 /// A leader on which another session holds the write lock, and a session that threads share.
 fn locked() -> (TestNode, SessionId, SessionId) {

@@ -2,7 +2,7 @@
 
 use ringlite_raft::Message;
 use ringlite_replica::Input;
-use ringlite_replica::request::SessionId;
+use ringlite_types::SessionId;
 
 use crate::test_node::TestNode;
 

@@ -2,21 +2,16 @@
 //! databases become visible.
 
 use bytes::Bytes;
-use ringlite_raft::{
-    AppendResult, Configuration, Conflict, Entry, EntryId, EntryKind, LogIndex, Message, NodeId,
-    Term,
+use ringlite_entries::payload::{
+    DatabaseAct, DatabaseChange, RestoreId, encode_act, encode_changes,
 };
+use ringlite_entries::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
+use ringlite_raft::{AppendResult, Configuration, Conflict, Entry, EntryKind, Message};
+use ringlite_replica::{Config, Impairment, Input, MemberReport};
+use ringlite_types::{DatabaseId, EntryId, LogIndex, NodeId, RequestId, SessionId, Term};
 use ringlite_vfs::{ContentDigest, Page, PageNumber, PageSize};
 
 use super::test_node::{TestNode, receive};
-use ringlite_replica::payload::{
-    DatabaseAct, DatabaseChange, RestoreId, encode_act, encode_changes,
-};
-use ringlite_replica::request::{RequestId, SessionId};
-use ringlite_replica::{
-    Config, DatabaseFile, DatabaseId, Impairment, Input, MemberReport, SnapshotHead, SnapshotId,
-    SnapshotOutcome,
-};
 
 fn node() -> TestNode {
     node_with(|_| ())
@@ -254,7 +249,7 @@ fn arriving(target: u64) -> SnapshotHead {
             digest: None,
             is_incomplete: false,
         }],
-        writes: ringlite_replica::writes::SavedWrites::default(),
+        writes: ringlite_entries::writes::SavedWrites::default(),
         bytes: 0,
         overwrites: false,
     }
@@ -357,7 +352,7 @@ fn a_missing_file_is_not_repaired_during_a_large_transaction() {
     node.handle_inputs([Input::SnapshotArrived { head: arriving(10) }]);
     node.handle_inputs([Input::SnapshotInstalled]);
     assert!(node.replica().wrong_file(database).is_some());
-    let chunk = ringlite_replica::payload::encode_ahead(&[DatabaseChange {
+    let chunk = ringlite_entries::payload::encode_ahead(&[DatabaseChange {
         database,
         patches: Vec::new(),
         page_count: 0,

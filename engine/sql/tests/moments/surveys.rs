@@ -1,8 +1,8 @@
 //! How a database from before format level 10 gets its first content digest.
 
-use ringlite_raft::{FormatLevel, NodeId, Role};
-use ringlite_replica::request::SessionId;
-use ringlite_replica::{DatabaseId, DigestReport};
+use ringlite_raft::Role;
+use ringlite_replica::DigestReport;
+use ringlite_types::{DatabaseId, FormatLevel, NodeId, SessionId};
 use ringlite_vfs::ContentDigest;
 
 use super::Input;

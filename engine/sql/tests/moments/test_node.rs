@@ -5,23 +5,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringlite_raft::{
-    AppendResult, Entry, EntryId, EntryKind, HardState, IoId, LogIndex, Message, NodeId,
-    RestoredLog, Term,
-};
-use ringlite_vfs::{CommitPoint, Page, PageSize, Reach, VfsOptions};
-
+use ringlite_entries::{DatabaseFile, SnapshotHead, SnapshotOutcome};
+use ringlite_raft::{AppendResult, Entry, EntryKind, HardState, IoId, Message, RestoredLog};
 use ringlite_replica::deltas::{Bases, Reader};
 use ringlite_replica::driver::{STAGE_TIME_MAX_US, Step};
-use ringlite_replica::request::{
-    ConnectionState, MayWrite, Outcome, Ran, Reply, Request, RequestId, RowLimit, SessionId,
-    SessionOptions, SessionReport, Source, TransactionState, Work,
-};
-use ringlite_replica::{
-    Config, DatabaseFile, DatabaseId, Driver, Effect, Error, Input, NodeAddress, Replica, Result,
-    SnapshotHead, SnapshotOutcome,
-};
+use ringlite_replica::request::{ConnectionState, MayWrite, Outcome, Ran, Request};
+use ringlite_replica::{Config, Driver, Effect, Input, Replica};
 use ringlite_sql::{Paused, Resumed, Returned, RunLimits, Sql, Started, TRANSACTION_BYTES_DEFAULT};
+use ringlite_types::{
+    DatabaseId, EntryId, Error, LogIndex, NodeAddress, NodeId, Reply, RequestId, Result, RowLimit,
+    SessionId, SessionOptions, SessionReport, Source, Term, TransactionState, Work,
+};
+use ringlite_vfs::{CommitPoint, Page, PageSize, Reach, VfsOptions};
 
 /// The state in which a run on a worker has stopped.
 pub(super) enum WorkerStop {

@@ -3,8 +3,7 @@
 //! A row whose `success` is false is a *claim*: its step has committed a part. The claim's
 //! `execution_time` is the negated owner of the lock.
 
-use ringlite_replica::request::Work;
-use ringlite_replica::rows::Value;
+use ringlite_types::{Value, Work};
 use sqlx_core::Error;
 use sqlx_core::migrate::{AppliedMigration, Migration};
 

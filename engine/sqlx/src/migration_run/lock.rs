@@ -7,10 +7,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::CODE_STATE_LOST;
-use ringlite_replica::rows::Value;
 use ringlite_session::RecordedSettings;
-use ringlite_sql::settings::Settings;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{CODE_STATE_LOST, Value};
 use sqlx_core::Error;
 
 use super::waiting::{PAUSE, Waiting, aborted};

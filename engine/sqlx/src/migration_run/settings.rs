@@ -1,7 +1,7 @@
 //! Undoes the PRAGMAs of migrations.
 
-use ringlite_replica::rows::Value;
-use ringlite_sql::settings::{Setting, Settings};
+use ringlite_types::Value;
+use ringlite_types::pragmas::{Setting, Settings};
 use sqlx_core::Error;
 
 use crate::session::Session;

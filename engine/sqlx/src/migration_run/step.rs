@@ -3,13 +3,12 @@
 
 use std::time::Instant;
 
-use ringlite_replica::request::{RowLimit, Source, Work};
-use ringlite_replica::rows::Value;
-use ringlite_sql::settings::{Setting, Settings};
 use ringlite_syntax::statement_text::{
     calls_function, controls_transaction, ends_transaction, first_keyword,
 };
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
+use ringlite_types::pragmas::{Setting, Settings};
+use ringlite_types::{RowLimit, Source, Value, Work};
 use sqlx_core::Error;
 use sqlx_core::migrate::{MigrateError, Migration};
 

@@ -1,7 +1,8 @@
 //! The pauses and retries of a migration run, and its cancellation.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rusqlite::ffi;
@@ -57,7 +58,7 @@ impl Waiting {
     /// Fails if the run has been cancelled.
     pub(super) fn check(&self) -> Result<(), Error> {
         match self.cancellation.is_requested.load(Relaxed) {
-            true => Err(database_error(ringlite_replica::Error::interrupted())),
+            true => Err(database_error(ringlite_types::Error::interrupted())),
             false => Ok(()),
         }
     }
@@ -106,5 +107,5 @@ impl Waiting {
 
 /// An error that is not retried.
 pub(super) fn aborted(what: String) -> Error {
-    database_error(ringlite_replica::Error::misuse(ffi::SQLITE_ABORT, what))
+    database_error(ringlite_types::Error::misuse(ffi::SQLITE_ABORT, what))
 }

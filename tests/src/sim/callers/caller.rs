@@ -9,10 +9,10 @@ use ringlite::internals::machine::{
 };
 use ringlite::{Error, Result};
 use ringlite_replica::Input;
-use ringlite_replica::request::{
-    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState,
+use ringlite_replica::request::Request;
+use ringlite_types::{
+    LogPosition, Reply, RequestId, SessionId, SessionOptions, TransactionState, WriteIds,
 };
-use ringlite_replica::writes::{LogPosition, WriteIds};
 
 use super::link::{Link, Pipe, Surroundings, duration_of, units_of};
 use super::program::{self, DATABASE, Statement};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlite::internals::machine::{Carryover, Destination, Environment};
 use ringlite_replica::Input;
-use ringlite_replica::request::{RequestId, SessionId};
+use ringlite_types::{RequestId, SessionId};
 
 use crate::sim::clock::UNIT_MICROSECONDS;
 use crate::sim::random::Random;

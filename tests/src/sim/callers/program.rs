@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use ringlite_replica::request::Work;
+use ringlite_types::Work;
 
 use crate::sim::random::Random;
 

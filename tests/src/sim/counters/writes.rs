@@ -1,7 +1,7 @@
 //! The writes that increment counters, and the responses that they must get.
 
 use ringlite::{Error, Result, Value};
-use ringlite_replica::request::{
+use ringlite_types::{
     Batch, BatchStatement, BatchUse, Executed, Reply, RowLimit, StatementResult, Work,
 };
 use rusqlite::ffi;

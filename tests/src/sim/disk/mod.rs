@@ -13,19 +13,19 @@ mod switch;
 
 use std::path::Path;
 
-use ringlite::internals::shard_directory::{
-    HardStateRecord, LogStart, Manifest, ShardDirectory, Stamp, encode_manifest,
-};
-use ringlite_raft::{
-    Configuration, Entry, EntryKind, HardState, IoId, LogIndex, RecordIdentity, Term,
-};
-use ringlite_replica::writes::SavedWrites;
-use ringlite_replica::{DatabaseFile, DatabaseId};
-use ringlite_vfs::CommitPoint;
-
 pub(crate) use files::Files;
 use log::LogWriter;
 use medium::Write;
+use ringlite::internals::shard_directory::{
+    HardStateRecord, LogStart, Manifest, ShardDirectory, Stamp, encode_manifest,
+};
+use ringlite_entries::DatabaseFile;
+use ringlite_entries::writes::SavedWrites;
+use ringlite_raft::{
+    Configuration, Entry, EntryKind, HardState, IoId, LogIndex, RecordIdentity, Term,
+};
+use ringlite_types::DatabaseId;
+use ringlite_vfs::CommitPoint;
 pub(crate) use staged::Staged;
 pub(crate) use switch::Event as SwitchEvent;
 use switch::Switch;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringlite::StorageError;
 use ringlite::internals::shard_directory::{Recovered, encode_manifest};
 use ringlite_raft::{Entry, EntryId, LogIndex, NodeId, RestoredLog};
-use ringlite_replica::DatabaseId;
+use ringlite_types::DatabaseId;
 
 use super::medium::{Write, put};
 use super::{Disk, Held};

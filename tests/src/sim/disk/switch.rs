@@ -2,8 +2,8 @@
 //! log writer and the real shard. A crash may come between any two of them.
 
 use ringlite::internals::shard_directory::{LogStart, Manifest};
+use ringlite_entries::SnapshotHead;
 use ringlite_raft::LogIndex;
-use ringlite_replica::SnapshotHead;
 
 use super::log::LogWriter;
 use super::medium::Write;

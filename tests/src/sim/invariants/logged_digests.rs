@@ -1,7 +1,7 @@
 //! The digest that commits update page by page equals the digest of the whole database.
 
 use ringlite_raft::LogIndex;
-use ringlite_replica::DatabaseId;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::CommitPoint;
 
 use crate::sim::node::Process;

@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ringlite::internals::sql::{Paused, Resumed, Returned, RunLimits, Started};
-use ringlite_replica::request::{MayWrite, RequestId, Work};
+use ringlite_replica::request::MayWrite;
 use ringlite_replica::{Input, Offer};
+use ringlite_types::{RequestId, Work};
 
 use super::Node;
 use crate::sim::tally::Kind;

@@ -3,7 +3,8 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use ringlite_replica::request::{Admin, Request, RowLimit, SessionOptions, Source, Work};
+use ringlite_replica::request::{Admin, Request};
+use ringlite_types::{RowLimit, SessionOptions, Source, Work};
 
 use super::{
     ACCOUNTS, DATABASES, FLEETING, KINDS, Meaning, Operation, PARTS, PIECES, REGISTERS, RESTORED,

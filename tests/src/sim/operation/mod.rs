@@ -4,15 +4,15 @@ mod kinds;
 
 use std::collections::VecDeque;
 
+pub(crate) use kinds::{query, restored_file, text};
 use ringlite::{Error, RowBatch, Value};
-use ringlite_replica::request::{Reply, Request, SessionOptions, Work};
+use ringlite_replica::request::Request;
+use ringlite_types::{Reply, SessionOptions, Work};
 use rusqlite::ffi;
 
 use super::invariants::linearizable::CallId;
 use super::oracle::Oracle;
 use super::tally::Kind;
-
-pub(crate) use kinds::{query, restored_file, text};
 
 /// The databases that exist from the start, and what is in each.
 pub(crate) const DATABASES: usize = 2;

@@ -1,20 +1,17 @@
 //! Statements against a server that does what it is told, and against a node.
 
-use std::{
-    io::Read,
-    net::{TcpListener, TcpStream},
-    path::Path,
-    sync::{Arc, Mutex},
-    thread,
-    time::Duration,
-};
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
 
 use ringlite_api::Node;
 use ringlite_client::{ClientOptions, SourceFile};
 use ringlite_node::local_cluster::free_addresses;
 use ringlite_protocol::{FrameHeader, Request, Response};
-use ringlite_replica::request::TransactionState;
-use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
+use ringlite_types::{Column, ColumnKind, RowBatch, TransactionState, Value};
 
 use super::*;
 

@@ -3,17 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
-use ringlite_replica::{
-    Error, Replica,
-    request::{Account, Reply},
-};
+use ringlite_protocol::{BODY_BYTES_MAX, Principal, Request, Response};
+use ringlite_replica::Replica;
+use ringlite_runtime::tls::{Stream, host_of};
+use ringlite_types::{Account, Error, Reply};
+use ringlite_users::{Permissions, Refused, Users};
 
 use super::ClientConnection;
 use crate::server::logins::Login;
 use crate::shard::Shard;
-use ringlite_protocol::{BODY_BYTES_MAX, Principal, Request, Response};
-use ringlite_runtime::tls::{Stream, host_of};
-use ringlite_users::{Permissions, Refused, Users};
 
 /// The longest request of an unauthenticated client.
 pub(super) const UNAUTHENTICATED_BODY_BYTES_MAX: u64 = 16 << 10;

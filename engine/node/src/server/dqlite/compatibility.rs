@@ -1,12 +1,12 @@
 //! Compatibility with the conventions of dqlite's client libraries.
 
+use ringlite_protocol::{FailureCode, Response};
 use ringlite_replica::Input;
-use ringlite_replica::request::{Source, Work};
 use ringlite_syntax::statement_text::is_single_commit;
+use ringlite_types::pragmas::{Setting, Settings};
+use ringlite_types::{Source, Work};
 
 use super::{ClientConnection, ShardRequest};
-use ringlite_protocol::{FailureCode, Response};
-use ringlite_sql::settings::{Setting, Settings};
 
 /// The parameters of go-sqlite3 that abbreviate the name of a PRAGMA.
 const ABBREVIATIONS: [(&str, &str); 4] = [

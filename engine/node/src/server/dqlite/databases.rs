@@ -2,14 +2,15 @@
 
 use std::rc::Rc;
 
-use ringlite_replica::{Error, request::Admin};
+use ringlite_protocol::{DatabaseEntry, FailureCode, Request, Response, dump_around};
+use ringlite_replica::request::Admin;
+use ringlite_types::Error;
+use ringlite_users::Permissions;
 use ringlite_vfs::PageSize;
 
 use super::{ClientConnection, ShardRequest};
 use crate::shard::backup::Backup;
 use crate::shard::commands::ShardCommand;
-use ringlite_protocol::{DatabaseEntry, FailureCode, Request, Response, dump_around};
-use ringlite_users::Permissions;
 
 impl ClientConnection {
     /// Serves a request about databases. Returns any other request.

@@ -3,16 +3,16 @@
 use std::io::{ErrorKind, Result};
 use std::sync::Arc;
 
+use ringlite_client::link::{LinkFailure, LinkSession, RunOptions};
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Trailer, flags_of};
-use ringlite_replica::Error;
-use ringlite_replica::request::{Reply, Request, SessionReport, Source, Work};
+use ringlite_replica::request::Request;
+use ringlite_types::{Error, Reply, SessionReport, Source, Work};
 
 use super::{ClientConnection, ClientReply};
 use crate::server::large_messages::{convert, values_bytes};
 use crate::shard::link::Connection;
-use ringlite_client::link::{LinkFailure, LinkSession, RunOptions};
 
 /// Where the session's requests go. Dropping it ends the session.
 pub(super) enum Forwarding {
@@ -91,7 +91,7 @@ impl ClientConnection {
     fn note_forwarded(
         &mut self,
         session: &LinkSession,
-        reply: &ringlite_replica::Result<Reply>,
+        reply: &ringlite_types::Result<Reply>,
         report: Option<SessionReport>,
     ) {
         if self.sends_trailers && !matches!(reply, Ok(Reply::Opened)) {

@@ -2,21 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_raft::{FormatLevel, MemberRole, NodeId, Role as RaftRole};
-use ringlite_replica::{
-    ClusterSettings, Error, Replica,
-    request::{MemberRequest, Reply},
-};
-
-use super::{ClientConnection, ShardRequest};
-use crate::shard::commands::ShardCommand;
 use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_entries::ClusterSettings;
 use ringlite_peers::joining::Introduction;
-use ringlite_protocol::status::{NodeStatus, ShardStatus, SnapshotProgress};
+use ringlite_protocol::status::{NodeStatus, SnapshotProgress};
 use ringlite_protocol::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
+use ringlite_raft::{FormatLevel, MemberRole, NodeId, Role as RaftRole};
+use ringlite_replica::Replica;
+use ringlite_replica::request::MemberRequest;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::requirements;
 use ringlite_runtime::tls::certificate_days_left;
+use ringlite_types::{Error, Reply};
+
+use super::{ClientConnection, ShardRequest};
+use crate::replica_status;
+use crate::shard::commands::ShardCommand;
 
 /// How long a newly elected node delays its response to LEADER. It serves after one commit.
 const ELECTED_TIMEOUT: Duration = Duration::from_millis(100);
@@ -274,14 +275,20 @@ impl ClientConnection {
     pub(super) async fn status_json(&self, with_totals: bool) -> String {
         let (shards, users) = (&self.gateway.shards, self.gateway.shards.users());
         let levels = self.shard.with_replica(Replica::format_levels);
-        let mut first =
-            (self.shard.handle()).with_impairments(ShardStatus::from(&self.shard.status()));
+        let mut first = (self.shard.handle())
+            .with_impairments(replica_status::shard_status(&self.shard.status()));
         for member in &mut first.members {
             let priority = (self.shard).with_replica(|it| it.leader_priority_of(NodeId(member.id)));
             member.leader_priority = (priority > 0).then_some(priority);
         }
         let (stages, slow_commits) = (self.shard.stages(), self.shard.slow_commits());
-        let first = first.with_details(&levels, stages, slow_commits, executor::longest_stall());
+        let first = replica_status::with_details(
+            first,
+            &levels,
+            stages,
+            slow_commits,
+            executor::longest_stall(),
+        );
         let (all, long_work, running_statements) = match self.shard.place().count {
             1 => (
                 Vec::new(),
@@ -298,7 +305,9 @@ impl ClientConnection {
             first,
             shards: all,
             build: Some(crate::version::build()),
-            settings: Some(self.shard.with_replica(Replica::settings).into()),
+            settings: Some(replica_status::stored_settings(
+                self.shard.with_replica(Replica::settings),
+            )),
             long_work: Some(long_work),
             running_statements,
             statement_totals: if with_totals {

@@ -10,11 +10,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringlite_replica::request::{Reply, Request, Source, StatementId, TransactionState, Work};
-use ringlite_replica::{Error, Result};
+use ringlite_replica::request::Request;
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
 use ringlite_syntax::tokens::is_one_of;
+use ringlite_types::{Error, Reply, Result, Source, StatementId, TransactionState, Work};
 
 /// The transaction of a connection, as its client has seen it.
 #[derive(Default)]

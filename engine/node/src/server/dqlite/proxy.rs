@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use futures_lite::AsyncReadExt as _;
-use ringlite_replica::{Error, NodeAddress};
-
-use super::ClientConnection;
-use super::forwarding::Forwarding;
-use crate::server::admission;
 use ringlite_protocol::{
     FRAME_HEADER_BYTES, FailureCode, FrameHeader, OPEN_NO_PROXY, PROTOCOL_LEGACY, PROTOCOL_VERSION,
     Request, Response,
 };
 use ringlite_runtime::executor::with_timeout;
 use ringlite_runtime::tls::Stream;
+use ringlite_types::{Error, NodeAddress};
+
+use super::ClientConnection;
+use super::forwarding::Forwarding;
+use crate::server::admission;
 
 /// How long the other node may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

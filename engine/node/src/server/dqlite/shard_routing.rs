@@ -9,11 +9,10 @@
 use std::io::ErrorKind;
 use std::rc::Rc;
 
-use ringlite_replica::{
-    Error, Input, Replica,
-    request::{Reply, SessionId, SessionOptions, TransactionState},
-    shard_of,
-};
+use ringlite_protocol::{Dialect, FailureCode, Request, SessionRequest};
+use ringlite_replica::{Input, Replica};
+use ringlite_runtime::tls::{Detached, Stream};
+use ringlite_types::{Error, Reply, SessionId, SessionOptions, TransactionState, shard_of};
 
 use super::authentication::Caller;
 use super::forwarding::Forwarding;
@@ -24,8 +23,6 @@ use crate::server::Gateway;
 use crate::server::admission::Place;
 use crate::server::handoff::MovedConnection;
 use crate::shard::commands::ShardCommand;
-use ringlite_protocol::{Dialect, FailureCode, Request, SessionRequest};
-use ringlite_runtime::tls::{Detached, Stream};
 
 /// A session whose connection may be on another shard.
 #[derive(Clone, Copy, Debug)]

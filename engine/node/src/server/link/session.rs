@@ -12,13 +12,15 @@ use ringlite_protocol::link::Call;
 use ringlite_protocol::link::messages::{Header, Open, Run, RunStatus};
 use ringlite_protocol::{Dialect, OPEN_EXISTING, OPEN_REPORT, Response, options_of};
 use ringlite_raft::{NodeId, Term};
-use ringlite_replica::request::{
-    Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Source, TransactionState, Work,
-};
-use ringlite_replica::{Error, Input, Replica, Result};
+use ringlite_replica::request::Request;
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
 use ringlite_syntax::statement_text::is_single_read;
+use ringlite_types::{
+    Error, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source, TransactionState,
+    Work,
+};
 use ringlite_users::Permissions;
 use rusqlite::ffi;
 

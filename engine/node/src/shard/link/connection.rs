@@ -13,10 +13,10 @@ use ringlite_protocol::{
     SessionRequest,
 };
 use ringlite_raft::NodeId;
-use ringlite_replica::{Error, NodeAddress};
 use ringlite_runtime::executor::{self, with_timeout};
 use ringlite_runtime::tls::Stream;
 use ringlite_runtime::transport::Transport;
+use ringlite_types::{Error, NodeAddress};
 
 use super::transport;
 use crate::shard::leadership::Leadership;

@@ -3,12 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
+use ringlite_peers::Peers;
 use ringlite_raft::{LogIndex, NodeId};
-use ringlite_replica::{DatabaseId, Replica, WrongFile};
+use ringlite_replica::{Replica, WrongFile};
+use ringlite_types::DatabaseId;
 
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
-use ringlite_peers::Peers;
 
 /// The subjects of the last warnings.
 #[derive(Default)]

@@ -3,8 +3,9 @@
 use ringlite_client::ClientError;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_raft::NodeId;
-use ringlite_replica::request::{Request, SessionOptions};
-use ringlite_replica::{Error, Replica};
+use ringlite_replica::Replica;
+use ringlite_replica::request::Request;
+use ringlite_types::{Error, SessionOptions};
 
 use crate::shard::Shard;
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use ringlite_client::{Client, ClientOptions};
 use ringlite_raft::NodeId;
 use ringlite_replica::Replica;
-use ringlite_replica::request::{MemberRequest, Request, SessionOptions};
+use ringlite_replica::request::{MemberRequest, Request};
 use ringlite_runtime::executor;
+use ringlite_types::SessionOptions;
 
 use crate::shard::Shard;
 

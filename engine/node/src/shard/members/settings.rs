@@ -3,12 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::{ClusterEvent, ClusterSettings, Input, Replica};
-
-use crate::shard::{Shard, ticks_to_ms};
+use ringlite_entries::ClusterSettings;
 use ringlite_peers::joining::{self, Introduction};
+use ringlite_replica::{ClusterEvent, Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
+
+use crate::shard::{Shard, ticks_to_ms};
 
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 

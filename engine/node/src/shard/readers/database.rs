@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use ringlite_replica::request::RequestId;
-use ringlite_replica::{DatabaseId, Result};
 use ringlite_runtime::lock;
-use ringlite_sql::Access;
 use ringlite_sql::reader::{ReadStopper, Reader, ReaderPool, Spare};
-use ringlite_sql::settings::{Environment, Settings};
+use ringlite_sql::{Access, Environment};
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{DatabaseId, RequestId, Result};
 
 use crate::shard::watches::Watch;
 

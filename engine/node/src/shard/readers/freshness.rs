@@ -8,9 +8,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{Error, Result};
-
 use ringlite_protocol::read_level::milliseconds;
+use ringlite_types::{Error, Result};
 
 /// A node that gets messages from the leader lags if its data is older than this.
 const LAG_MAX: Duration = Duration::from_secs(1);

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ringlite_replica::request::{RequestId, SessionId};
 use ringlite_runtime::lock;
+use ringlite_types::{RequestId, SessionId};
 
 /// Sessions whose last interrupt is remembered. Fewer reads than this can wait to start.
 const SESSIONS_MAX: usize = 4_096;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ringlite_replica::{BusyReason, Error, Result};
-
 use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_types::{BusyReason, Error, Result};
 
 type ReadJob = Box<dyn FnOnce() + Send>;
 

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::LogIndex;
-use ringlite_replica::DatabaseId;
 use ringlite_runtime::executor;
 use ringlite_runtime::set_aside::SetAside;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::{DATABASE_FILE_SUFFIXES, Database};
 
 use super::Repairs;

@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Input, Replica};
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
+use ringlite_types::DatabaseId;
 use ringlite_vfs::Database;
 
 use super::Repairs;

@@ -6,9 +6,9 @@
 
 use std::io::ErrorKind;
 
-use ringlite_replica::{DatabaseId, Result};
 use ringlite_runtime::executor;
 use ringlite_runtime::set_aside::SetAside;
+use ringlite_types::{DatabaseId, Result};
 use ringlite_vfs::Disk;
 
 use super::{Repairs, failed};

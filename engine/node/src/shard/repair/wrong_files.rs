@@ -8,8 +8,9 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, Input, NodeAddress, Replica, Result};
+use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
+use ringlite_types::{DatabaseId, NodeAddress, Result};
 use ringlite_users::USERS_DATABASE;
 use ringlite_vfs::Database;
 

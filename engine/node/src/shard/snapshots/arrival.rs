@@ -4,12 +4,12 @@
 use std::io::{Error, ErrorKind, Result};
 
 use bytes::Bytes;
-use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseFile, SnapshotHead};
-
-use super::local_blocks::LocalBlocks;
+use ringlite_entries::{DatabaseFile, SnapshotHead};
 use ringlite_log::{Position, StagedFile, Staging, StagingArea, StorageError};
 use ringlite_peers::frame::{self, Frame, delta};
+use ringlite_raft::LogIndex;
+
+use super::local_blocks::LocalBlocks;
 
 /// An incoming snapshot.
 #[derive(Debug)]

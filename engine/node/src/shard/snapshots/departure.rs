@@ -7,17 +7,17 @@ use std::io::Result;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ringlite_replica::SnapshotHead;
+use ringlite_entries::SnapshotHead;
+use ringlite_log::Position;
+use ringlite_peers::compression::Compressor;
+use ringlite_peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
+use ringlite_peers::frame::{CHUNK_BYTES_MAX, Frame};
 use ringlite_runtime::lock;
 use ringlite_vfs::Database;
 
 use super::arrival::out_of_sequence;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
 use super::window::Window;
-use ringlite_log::Position;
-use ringlite_peers::compression::Compressor;
-use ringlite_peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
-use ringlite_peers::frame::{CHUNK_BYTES_MAX, Frame};
 
 /// An outgoing snapshot on one connection. Times are measured from any fixed instant.
 pub struct Departure {

@@ -9,12 +9,12 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ringlite_replica::{DatabaseFile, SnapshotHead};
-
-use super::read_slice;
+use ringlite_entries::{DatabaseFile, SnapshotHead};
 use ringlite_log::Position;
 use ringlite_peers::frame::Frame;
 use ringlite_peers::frame::delta::{self, REUSED_BLOCKS_MAX};
+
+use super::read_slice;
 
 /// How many blocks a member hashes ahead of the transfer. They take at most 4 MiB of memory, and
 /// their hashes occupy a link of 1 Mbit/s for 130 ms.

@@ -5,8 +5,15 @@ use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringlite_entries::{SnapshotHead, SnapshotOutcome};
+use ringlite_log::{STAGING_RETENTION, StagingArea, StorageError};
+use ringlite_peers::Peers;
+use ringlite_peers::frame::Frame;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Input, Replica, ShardPlace, SnapshotHead, SnapshotOutcome};
+use ringlite_replica::{Input, Replica};
+use ringlite_runtime::executor::{self, Signal};
+use ringlite_runtime::tls::Stream;
+use ringlite_types::{DatabaseId, ShardPlace};
 use ringlite_vfs::Disk;
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
@@ -16,11 +23,6 @@ use super::retention::Retention;
 use super::shortage::{Shortage, databases_of};
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
-use ringlite_log::{STAGING_RETENTION, StagingArea, StorageError};
-use ringlite_peers::Peers;
-use ringlite_peers::frame::Frame;
-use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::Stream;
 
 /// The timeout for the next frame. The leader sends frames regularly, even at a low rate limit.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

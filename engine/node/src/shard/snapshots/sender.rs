@@ -14,21 +14,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_raft::NodeId;
-use ringlite_replica::{Input, NodeAddress, SnapshotHead, SnapshotId};
-
-use super::{Departure, bytes_in, read_slice};
-use crate::shard::replica_handle::ReplicaHandle;
-use crate::shard::snapshots::Sent;
+use ringlite_entries::{SnapshotHead, SnapshotId};
 use ringlite_log::Position;
 use ringlite_peers::Peers;
 use ringlite_peers::frame::Frame;
 use ringlite_peers::handshake::Purpose;
 use ringlite_peers::pacer::SocketState;
-use ringlite_runtime::executor;
-use ringlite_runtime::tls;
+use ringlite_raft::NodeId;
+use ringlite_replica::Input;
+use ringlite_runtime::{executor, tls};
 use ringlite_sql::Sql;
+use ringlite_types::NodeAddress;
 use ringlite_vfs::Database;
+
+use super::{Departure, bytes_in, read_slice};
+use crate::shard::replica_handle::ReplicaHandle;
+use crate::shard::snapshots::Sent;
 
 /// Up to this rate limit, LZ4 is faster than the limit, so it saves time on any link.
 const COMPRESSED_RATE_MAX: u64 = 128 << 20;

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{DatabaseId, SnapshotHead};
+use ringlite_entries::SnapshotHead;
+use ringlite_types::DatabaseId;
 
 /// Free space must have grown by this much, which is more than its usual noise.
 const GAIN_BYTES_MIN: u64 = 1 << 20;

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proptest::prelude::*;
+use ringlite_entries::{DatabaseFile, SnapshotHead, SnapshotId};
+use ringlite_log::{Position, StagingArea};
 use ringlite_raft::{Configuration, EntryId, LogIndex, NodeId, Term};
-use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
+use ringlite_types::DatabaseId;
 use ringlite_vfs::PageSize;
 
 use super::*;
-use ringlite_log::{Position, StagingArea};
 
 const PAGE_BYTES: usize = 512;
 
@@ -29,7 +30,7 @@ fn head() -> SnapshotHead {
             digest: None,
             is_incomplete: false,
         }],
-        writes: ringlite_replica::writes::SavedWrites::default(),
+        writes: ringlite_entries::writes::SavedWrites::default(),
         bytes: 0,
         overwrites: false,
     }

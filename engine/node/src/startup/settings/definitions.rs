@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytesize::{GIB, KIB, MIB, TIB};
 use ringlite_raft::FormatLevel;
-use ringlite_replica::SHARDS_MAX;
 use ringlite_runtime::tls::TlsFiles;
+use ringlite_types::SHARDS_MAX;
 
-use super::setting::{Field::*, Setting};
+use super::setting::Field::*;
+use super::setting::Setting;
 use crate::shard::ticks;
 use crate::startup::memory::SHARD_BYTES_MIN;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use ringlite_raft::NodeId;
-use ringlite_replica::NodeAddress;
+use ringlite_types::NodeAddress;
 use ringlite_vfs::Extension;
 
 /// A value, or the reason why its text is invalid.

@@ -4,12 +4,12 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringlite_replica::NodeAddress;
+use ringlite_runtime::typed_input::{check_path, months_warning};
+use ringlite_types::NodeAddress;
 use ringlite_vfs::Extension;
 
 use super::NodeSettings;
 use super::parse::{self, Parsed};
-use ringlite_runtime::typed_input::{check_path, months_warning};
 
 /// Returns the field that holds a setting.
 type Accessor<T> = fn(&mut NodeSettings) -> &mut T;

@@ -1,8 +1,6 @@
 //! What a new session gets, and what is lost with the old one.
 
-use ringlite_replica::CODE_STATE_LOST;
-use ringlite_replica::request::SessionCounts;
-use ringlite_replica::rows::Value;
+use ringlite_types::{CODE_STATE_LOST, SessionCounts, Value};
 
 use super::*;
 

@@ -38,7 +38,8 @@ pub fn manifest(bytes: &[u8]) {
 /// Reads a stored batch of changes, a cursor, and the PRAGMAs of a stream.
 #[cfg(feature = "fuzzing")]
 pub fn changes(bytes: &[u8]) {
-    use ringlite_changes::{ChangeBatch, codec, configuration::Command};
+    use ringlite_changes::configuration::Command;
+    use ringlite_changes::{ChangeBatch, codec};
     if let Some(changes) = codec::decode(bytes, |_| codec::decode_table(bytes).map(Into::into)) {
         ChangeBatch::new(None, 0, std::time::UNIX_EPOCH, true, changes).to_json();
     }
@@ -68,10 +69,10 @@ pub fn discovery_source(text: &str) {
 /// Reads a configuration file and a PEM file.
 #[cfg(feature = "fuzzing")]
 pub fn configuration(bytes: &[u8]) {
-    let Ok(text) = ringlite_runtime::text_file::decode(bytes) else {
+    let Ok(text) = ringlite_os::text_file::decode(bytes) else {
         return;
     };
-    drop(ringlite_runtime::tls::normalise_pem(&text));
+    drop(ringlite_os::tls::normalise_pem(&text));
     let root = std::path::Path::new("/");
     if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(&text, root) {
         assert!(offset <= text.len());

@@ -55,10 +55,10 @@ pub use ringlite_changes::{
 pub use ringlite_client::{Client, ClientError, ClientOptions};
 pub use ringlite_log::StorageError;
 pub use ringlite_node::startup::NodeError;
+pub use ringlite_os::tls::{TlsError, TlsFiles};
 pub use ringlite_protocol::backup_head::BackupHead;
 pub use ringlite_protocol::position::Position;
 pub use ringlite_protocol::read_level::ReadLevel;
-pub use ringlite_runtime::tls::{TlsError, TlsFiles};
 pub use ringlite_session::{ChangeStart, InterruptHandle};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
 pub use ringlite_types::{

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_lite::Stream;
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
+use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_os::transport::Transport;
 use ringlite_session::ExclusiveSession;
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{Error, Executed, Reply, Result, RowLimit, Source, Work};

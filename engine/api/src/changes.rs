@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_lite::future::block_on;
 use futures_lite::stream::{self, Boxed, Stream, StreamExt as _};
 use ringlite_changes::{ChangeBatch, ChangeCursor};
+use ringlite_os::deadline;
 use ringlite_protocol::position::Position;
-use ringlite_runtime::deadline;
 use ringlite_session::{ChangeReader, ChangeStart, Polled, on_worker, poll_until};
 use ringlite_types::{Error, Result};
 

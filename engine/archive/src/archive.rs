@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use ringlite_runtime::whole_file::WholeFile;
+use ringlite_os::whole_file::WholeFile;
 use ringlite_store::{Location, Store};
 
 use crate::chain::Chain;

@@ -9,7 +9,7 @@
 )]
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod archive;
 mod bootstrap;

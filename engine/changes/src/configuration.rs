@@ -125,7 +125,7 @@ fn retention(value: &str) -> Option<Command> {
             false if part.ends_with('M') => return None,
             false => {
                 let time = humantime::parse_duration(part).ok()?;
-                if let Some(warning) = ringlite_runtime::typed_input::months_warning(part) {
+                if let Some(warning) = ringlite_os::duration_units::months_warning(part) {
                     warn!("PRAGMA {RETENTION}: {warning}");
                 }
                 (&mut ms, u64::try_from(time.as_millis()).ok()?)

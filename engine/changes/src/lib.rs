@@ -6,7 +6,7 @@
 #![forbid(unsafe_code)]
 
 #[macro_use(warn)]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 pub mod codec;
 pub mod configuration;

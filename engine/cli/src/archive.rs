@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 use ringlite_archive::{Archive, At, Location, Moment, Range, Restored, Verified};
-use ringlite_runtime::typed_input::minutes_warning;
+use ringlite_os::duration_units::minutes_warning;
 use serde_json::json;
 
 use super::backup::{RestoreArgs, run_restore};

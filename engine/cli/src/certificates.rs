@@ -11,7 +11,7 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 use ringlite_log::CLOCK_SET_SECONDS_MIN;
-use ringlite_runtime::tls::{read_pem, utc};
+use ringlite_os::tls::{read_pem, utc};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};

@@ -7,16 +7,17 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use ringlite_os::text_file::TextFile;
 use ringlite_sql::depth;
 use ringlite_syntax::dump_load::{VirtualTable, resets_counters};
 use ringlite_syntax::script_file::Piece;
 use ringlite_syntax::tokens::tokens;
-use rusqlite::{Connection, ErrorCode, ffi, limits::Limit};
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, ErrorCode, ffi};
 use tempfile::TempPath;
 
 use super::progress::Progress;
 use super::script_file;
-use ringlite_runtime::text_file::TextFile;
 
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use ringlite_runtime::tls::{TlsFiles, date_error, read_pem};
+use ringlite_os::tls::{TlsFiles, date_error, read_pem};
 use ureq::Agent;
 use ureq::config::ConfigBuilder;
 use ureq::tls::{self, Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig};

@@ -1,7 +1,7 @@
 //! The command line.
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod allocators;
 mod archive;
@@ -47,7 +47,7 @@ use clap::{Parser, Subcommand};
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
 use ringlite_node::startup::settings::{reject_key, reject_unknown_variables};
-use ringlite_runtime::printable::escape_except;
+use ringlite_os::printable::escape_except;
 
 const FIRST_STEPS: &str = "Getting started:
   ringlite serve

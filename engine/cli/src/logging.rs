@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringlite_node::startup::NodeSettings;
-use ringlite_runtime::printable::escape_except;
+use ringlite_os::printable::escape_except;
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
-use comfy_table::{CellAlignment, ContentArrangement, Table, presets::UTF8_FULL_CONDENSED};
-use ringlite_runtime::printable;
+use comfy_table::presets::UTF8_FULL_CONDENSED;
+use comfy_table::{CellAlignment, ContentArrangement, Table};
+use ringlite_os::printable;
 
 /// The narrowest terminal that a table is wrapped for, in columns.
 const TERMINAL_COLUMNS_MIN: u16 = 20;

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
-use ringlite_runtime::text_file::decode;
-use ringlite_runtime::typed_input::read_file;
+use ringlite_os::small_file::read_file;
+use ringlite_os::text_file::decode;
 use ringlite_users::as_typed;
 
 use super::FatalError;

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_os::printable::shorten;
 use ringlite_protocol::status::{
     BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
-use ringlite_runtime::printable::shorten;
 use ringlite_types::statistics::{RunningStatement, StatementTotal};
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
+use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_os::transport::Transport;
 
 use super::options::Options;
 use super::{FatalError, secrets};

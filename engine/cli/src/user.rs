@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite_api::{Database, Node, Statements as _};
 use ringlite_client::{Client, ClientError};
-use ringlite_runtime::typed_input::read_text;
+use ringlite_os::small_file::read_text;
 use ringlite_types::{Error, SessionOptions, Value};
 use ringlite_users::{
     ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,

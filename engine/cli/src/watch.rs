@@ -5,8 +5,8 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use ringlite_changes::ChangeCursor;
-use ringlite_runtime::printable;
-use ringlite_runtime::tls::TlsFiles;
+use ringlite_os::printable;
+use ringlite_os::tls::TlsFiles;
 use ureq::Agent;
 use ureq::tls::TlsConfig;
 

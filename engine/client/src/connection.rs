@@ -3,12 +3,12 @@
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
+use ringlite_os::tls::{BlockingStream, Tls};
+use ringlite_os::transport::{Transport, set_timeout};
 use ringlite_protocol::{
     Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
     Principal, Request, Response, Trailer, WireError, is_text_with_nul, transaction_state_of,
 };
-use ringlite_runtime::tls::{BlockingStream, Tls};
-use ringlite_runtime::transport::{Transport, set_timeout};
 use ringlite_types::{TransactionState, Value};
 
 use super::error::ClientError;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use ringlite_os::whole_file::WholeFile;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::{DatabaseEntry, Request, Response};
-use ringlite_runtime::whole_file::WholeFile;
 use ringlite_types::LogIndex;
 
 use super::source_file::SourceFile;

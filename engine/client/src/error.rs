@@ -1,9 +1,10 @@
 //! Client errors.
 
-use std::{fmt, io, path::PathBuf};
+use std::path::PathBuf;
+use std::{fmt, io};
 
+use ringlite_os::tls::TlsError;
 use ringlite_protocol::{FailureCode, WireError};
-use ringlite_runtime::tls::TlsError;
 
 /// NOT_LEADER of nodes from before dqlite 1.0.
 const NOT_LEADER_LEGACY: u64 = 8202;

@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::net::Shutdown;
 use std::sync::{Mutex, MutexGuard};
 
+use ringlite_os::lock;
+use ringlite_os::tls::BlockingStream;
 use ringlite_protocol::Request;
-use ringlite_runtime::lock;
-use ringlite_runtime::tls::BlockingStream;
 
 /// Cancels the request in flight on a connection, from any thread.
 #[derive(Default)]

@@ -5,20 +5,17 @@
 //! two nodes that report each other are in an election, and a partitioned node may report a former
 //! leader.
 
-use std::{
-    io::ErrorKind,
-    thread,
-    time::{Duration, Instant},
-};
+use std::io::ErrorKind;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use super::{
-    connection::Connection,
-    error::{ClientError, TriedAddress},
-    options::ClientOptions,
-    success,
-};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::{Request, Response};
-use ringlite_runtime::transport::Transport;
+
+use super::connection::Connection;
+use super::error::{ClientError, TriedAddress};
+use super::options::ClientOptions;
+use super::success;
 
 /// The pause after the first round without a leader. It grows by only a quarter each round, so that
 /// a new leader is found soon, however long its election took.

@@ -30,13 +30,13 @@ use connection::Connection;
 pub use error::{ClientError, TriedAddress};
 pub use interruption::QueryEnd;
 pub use options::ClientOptions;
+use ringlite_os::deadline;
+use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::{
     ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
     OPEN_TRANSACTION_STATE, Request, Response, ServerEntry, SessionRequest, VFS_NAME, WireError,
 };
-use ringlite_runtime::deadline;
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
 pub use ringlite_types::Executed;
 use ringlite_types::{RowBatch, TransactionState, Value, WriteTag};
 pub use source_file::SourceFile;

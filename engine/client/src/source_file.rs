@@ -7,15 +7,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use ringlite_changes::configuration::Configuration;
+use ringlite_changes::restore;
+use ringlite_os::whole_file::{is_database_of_running_node, reject_journal_or_wal};
 use ringlite_replica::file_header::{self, HEADER_BYTES};
+use ringlite_sql::depth::{self, GuardedDrop, guarded};
 use rusqlite::{Connection, OpenFlags};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::ClientError;
-use ringlite_changes::configuration::Configuration;
-use ringlite_changes::restore;
-use ringlite_runtime::whole_file::{is_database_of_running_node, reject_journal_or_wal};
-use ringlite_sql::depth::{self, GuardedDrop, guarded};
 
 const COPY_CHUNK_BYTES: usize = 1 << 20;
 

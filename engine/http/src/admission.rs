@@ -9,8 +9,9 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_node::server::logins::Login;
+use ringlite_os::tls::{Subject, host_of};
 use ringlite_protocol::Principal;
-use ringlite_runtime::tls::{Stream, Subject, host_of};
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{Account, Error, WriteTag};
 use ringlite_users::Refused;
 

@@ -13,7 +13,7 @@ use futures_lite::future::poll_once;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use ringlite_node::server::http::discard_input;
 use ringlite_runtime::executor::{self, Sleep};
-use ringlite_runtime::tls::{Detached, Stream};
+use ringlite_runtime::stream::{Detached, Stream};
 use ringlite_sql::memory::Charge;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;

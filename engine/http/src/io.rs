@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
 use hyper::rt::{Read, ReadBufCursor, Write};
-use ringlite_runtime::tls::{AsyncStream, Stream};
+use ringlite_runtime::stream::{AsyncStream, Stream};
 
 /// How long a write may stall because the peer is not reading.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);

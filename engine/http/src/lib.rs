@@ -49,7 +49,7 @@
 #![forbid(unsafe_code)]
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod admission;
 mod backups;

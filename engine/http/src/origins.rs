@@ -6,7 +6,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use ringlite_node::server::http::HttpAccess;
-use ringlite_runtime::tls::host_of;
+use ringlite_os::tls::host_of;
 
 /// Top-level domains that public DNS does not delegate, so that no attacker can register a name.
 const PRIVATE_DOMAINS: [&str; 10] = [

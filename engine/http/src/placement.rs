@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 use hyper::header;
 use hyper::http::request::Parts;
 use ringlite_node::server::Place;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::shard_of;
 
 use super::admission::Caller;

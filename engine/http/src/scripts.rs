@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::StatusCode;
+use ringlite_os::text_file::TextFile;
 use ringlite_replica::request::Request;
 use ringlite_runtime::executor;
-use ringlite_runtime::text_file::TextFile;
 use ringlite_session::{BatchMemory, DedicatedSession};
 use ringlite_sql::memory::Reservation;
 use ringlite_syntax::dump_load::{

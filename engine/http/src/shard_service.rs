@@ -10,7 +10,7 @@ use ringlite_node::server::http::{HttpCaller, HttpService, Restriction};
 use ringlite_node::shard::Shard;
 use ringlite_protocol::link::Call;
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 use super::admission::Caller;
 use super::client_socket::ClientSocket;

@@ -13,7 +13,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode, header};
 use ringlite_node::server::http::{HttpCaller, Restriction, discard_input};
 use ringlite_runtime::executor::{self, with_timeout};
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 use super::admission::{self, Caller, Password};
 use super::io::Io;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use hyper::StatusCode;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 /// The counters of a node. Each executor has its own, so that shards do not contend for a lock.
 #[derive(Default)]

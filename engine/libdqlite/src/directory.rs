@@ -16,7 +16,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use ringlite_dqlite_files::is_dqlite_file;
-use ringlite_runtime::whole_file::WholeFile;
+use ringlite_os::whole_file::WholeFile;
 
 use crate::{Error, Result};
 

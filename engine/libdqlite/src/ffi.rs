@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::MemberRole;
 
 use crate::{Error, ListedMember, Node, Result};

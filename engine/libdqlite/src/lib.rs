@@ -4,7 +4,7 @@
 //! `install.sh` builds the libraries.
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod directory;
 mod error;

@@ -9,7 +9,7 @@ use ringlite_dqlite_files::Contents;
 use ringlite_log::member_list;
 use ringlite_node::startup::NodeSettings;
 use ringlite_node::startup::settings::reject_unknown_variables;
-use ringlite_runtime::transport::Dialer;
+use ringlite_os::transport::Dialer;
 use ringlite_types::EntryId;
 
 use crate::directory::{Directory, State};

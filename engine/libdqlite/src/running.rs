@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use ringlite::{Node, NodeBuilder};
 use ringlite_log::set_aside;
 use ringlite_node::startup::NodeSettings;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 use crate::socket::{self, Bound};
 use crate::{Error, Result};

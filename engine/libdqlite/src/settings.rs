@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringlite_bindings::log::{self, Level};
 use ringlite_node::startup::settings::{CONFIG_VARIABLE, SETTINGS, Setting};
 use ringlite_node::startup::{Management, NodeSettings, Timeouts};
-use ringlite_runtime::transport::Dialer;
+use ringlite_os::transport::Dialer;
 
 use crate::{Error, Result};
 

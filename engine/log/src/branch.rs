@@ -9,8 +9,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use ringlite_os::lock;
 use ringlite_runtime::executor;
-use ringlite_runtime::lock;
 
 use super::cluster_id::with_branch;
 use super::{Identity, StorageError, directory};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlite_os::whole_file::WholeFile;
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_runtime::direct_io;
-use ringlite_runtime::whole_file::WholeFile;
 use ringlite_types::{NodeAddress, ShardPlace};
 use ringlite_vfs::{Disk, is_disk_full};
 

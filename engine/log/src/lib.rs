@@ -27,7 +27,7 @@
 //! K is the number of a shard. A node without `--shards` has only shard 0.
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 #[macro_use(mutation)]
 extern crate ringlite_raft;

@@ -6,8 +6,9 @@
 
 use std::path::Path;
 
+use ringlite_os::whole_file::WholeFile;
+
 use super::StorageError;
-use ringlite_runtime::whole_file::WholeFile;
 
 /// The name of the file of the predecessors.
 pub const FILE: &str = "predecessors";

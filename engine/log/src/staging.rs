@@ -17,18 +17,17 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use ringlite_os::whole_file::WholeFile;
 use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
 use super::fallback::{Fallback, Switch};
 use super::manifest::{self, Manifest, Stamp};
 use super::{StorageError, segment};
-use ringlite_runtime::whole_file::WholeFile;
 
 const DIRECTORY: &str = "snapshot";
 const STATE: &str = "state";

@@ -5,8 +5,9 @@
 //! Applications use the `ringlite` crate, which re-exports the stable parts of this one.
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
+mod certificate_expiry;
 pub mod local_cluster;
 pub mod replica_status;
 pub mod server;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use rustix::net;
 
 use crate::startup::settings::{CONFIG_VARIABLE, SETTINGS, Setting};

@@ -10,10 +10,10 @@ use futures_lite::future;
 use ringlite_log::lineage::{DQLITE_ORIGIN, LogEnd};
 use ringlite_log::pending_recovery::PendingRecovery;
 use ringlite_log::{DataDirectory, Identity, StorageError};
+use ringlite_os::transport::Transport;
 use ringlite_raft::formation::comparison::{Decision, Report, decide};
 use ringlite_raft::{EntryId, LogIndex, MEMBERS_MAX, NodeId, Term};
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::NodeAddress;
 
 use super::formation::SharedIdentity;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
+use ringlite_os::transport::Transport;
 use ringlite_raft::NodeId;
 use ringlite_raft::formation::discovery::{
     Answer, Decision, Newcomer, Obstacle, Pledge, Proposal, Seeker,
 };
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::check_address;
 
 use super::handshake::{Hello, Purpose, Verdict};

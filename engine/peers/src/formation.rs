@@ -12,9 +12,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_log::{Identity, KnownMember};
+use ringlite_os::transport::Transport;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::NodeAddress;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use ringlite_log::{DataDirectory, Identity, KnownMember};
+use ringlite_os::transport::Transport;
 use ringlite_runtime::executor::Signal;
-use ringlite_runtime::transport::Transport;
 
 use super::handshake::{Hello, Purpose};
 use super::joining::{self, Introduction};

@@ -9,11 +9,11 @@ use std::time::Duration;
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_entries::ClusterSettings;
 use ringlite_log::{Identity, KnownMember};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::Request;
 use ringlite_raft::NodeId;
 use ringlite_replica::request::MemberRequest;
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::SHARDS_MAX;
 
 use super::old_cluster;

@@ -13,7 +13,7 @@
 #[macro_use(mutation)]
 extern crate ringlite_raft;
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod branch;
 pub mod comparison;
@@ -55,11 +55,11 @@ use priority::Ranking;
 use recovered::RecoveredMembers;
 use ringlite_log::branch::Branch;
 use ringlite_log::{DataDirectory, Hint, Identity, KnownMember};
+use ringlite_os::transport::Transport;
 use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
 use ringlite_replica::Replica;
 use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::Stream;
-use ringlite_runtime::transport::Transport;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{AddressSyntax, NodeAddress, ShardPlace};
 use seeds::Seed;
 

@@ -3,8 +3,8 @@
 
 use ringlite_log::Identity;
 use ringlite_log::lineage::{ANCESTORS_MAX, Lineage, LogEnd};
+use ringlite_os::transport::Transport;
 use ringlite_raft::{EntryId, LogIndex, NodeId, Term};
-use ringlite_runtime::transport::Transport;
 
 use super::handshake::{Hello, Purpose, Verdict};
 use super::seeds::Seed;

@@ -12,10 +12,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncRead as _, AsyncReadExt as _};
+use ringlite_os::transport::{Transport, ignore_unless_tcp};
 use ringlite_raft::{Message, NodeId};
 use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::Stream;
-use ringlite_runtime::transport::Transport;
+use ringlite_runtime::stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::NodeAddress;
 use rustix::net::sockopt;
 
@@ -359,13 +360,12 @@ pub(super) async fn dial_at(
     request: &Hello,
     transport: &Transport,
 ) -> std::io::Result<(Stream, Hello)> {
-    let mut stream = transport
-        .connect_as(&seed.address, &seed.host, HANDSHAKE_TIMEOUT)
-        .await?;
+    let mut stream =
+        stream::connect_as(transport, &seed.address, &seed.host, HANDSHAKE_TIMEOUT).await?;
     // A snapshot's receiver may need longer for a sync, and acknowledge nothing during it.
     if request.purpose == Purpose::Link {
         let time = UNACKNOWLEDGED_TIME_MAX.as_millis() as u32;
-        executor::ignore_unless_tcp(sockopt::set_tcp_user_timeout(&stream, time))?;
+        ignore_unless_tcp(sockopt::set_tcp_user_timeout(&stream, time))?;
     }
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT));
     stream.write_all(&request.encode()).await?;

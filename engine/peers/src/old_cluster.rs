@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use ringlite_log::Identity;
+use ringlite_os::transport::Transport;
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 
 use super::handshake::{Hello, Purpose};
 use super::seeds::Seed;

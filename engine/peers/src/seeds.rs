@@ -1,13 +1,13 @@
 //! The sources of peer addresses: a fixed list, or a DNS name.
 
-use std::fmt;
-use std::io;
 use std::net::ToSocketAddrs as _;
 use std::str::FromStr;
+use std::{fmt, io};
+
+use ringlite_os::tls::host_of;
+use ringlite_runtime::executor;
 
 use super::srv;
-use ringlite_runtime::executor;
-use ringlite_runtime::tls::host_of;
 
 /// The longest name that DNS allows.
 const NAME_BYTES_MAX: usize = 253;

@@ -20,7 +20,7 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 pub use frame::InvalidFrame;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use state::State;
 
 /// The most calls that a link has in flight.

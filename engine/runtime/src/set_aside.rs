@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::whole_file::WholeFile;
+use ringlite_os::whole_file::WholeFile;
 
 /// SQLite's files that may hold the latest commits of a database. They move first, so that an
 /// interrupted move is completed under the same name.

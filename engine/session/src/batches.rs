@@ -19,8 +19,9 @@ use admission::RunningWrite;
 use futures_lite::FutureExt as _;
 pub use reads::{BatchLevel, only_selects};
 use ringlite_node::shard::Shard;
+use ringlite_os::lock;
 use ringlite_replica::request::Request;
-use ringlite_runtime::{executor, lock};
+use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
 use ringlite_types::{
     Account, Batch, BatchUse, Error, MemoryMeter, Nanoseconds, Reply, Result, SessionOptions,

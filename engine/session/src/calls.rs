@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use futures_lite::future::poll_once;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Reply, Result, Work, WriteIds, WriteTag};
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 /// The closure's end.
 #[derive(Clone, Default)]

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use ringlite_runtime::transport::Transport;
+use ringlite_os::transport::Transport;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Reply, Result, SessionOptions, Work};
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::shard::readers::Readers;
-use ringlite_runtime::transport::Transport;
+use ringlite_os::transport::Transport;
 
 use crate::machine::{Attempted, Failure};
 

@@ -23,7 +23,7 @@
 #[macro_use(mutation)]
 extern crate ringlite_raft;
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 mod administration;
 mod batches;

@@ -7,7 +7,7 @@ mod finder;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::transport;
+use ringlite_os::transport;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Reply, Result, SessionOptions, Work, WriteIds};
 

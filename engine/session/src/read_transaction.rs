@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_sql::direct::only_reads;
 use ringlite_types::{Error, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use ringlite_client::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions};
+use ringlite_os::lock;
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
-use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_types::TransactionState;
 use ringlite_types::pragmas::Settings;

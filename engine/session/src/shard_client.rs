@@ -11,10 +11,10 @@ use ringlite_node::shard::leadership::Leadership;
 use ringlite_node::shard::link::Connection;
 use ringlite_node::shard::positions::Positions;
 use ringlite_node::shard::readers::{ReadDatabase, Readers};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_replica::Status;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::{Error, LogIndex, Result, SessionId, WriteIds};
 
 use crate::leader_connection::LeaderDialer;

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::Outcome;
-use ringlite_runtime::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Error, Reply, Result, SessionOptions, Work, WriteTag};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringlite_node::shard::pending_requests::SharedReply;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{Error, Result, SessionOptions};
 

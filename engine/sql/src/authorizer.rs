@@ -19,7 +19,7 @@ use column_names::ColumnNames;
 pub(super) use exposure::Exposure;
 pub(super) use policy::{KEY_TABLE, Policy, vacuum_into};
 use ringlite_changes::configuration::Command;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::Error;
 use ringlite_types::pragmas::{Setting, Settings};

@@ -4,7 +4,7 @@
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::SessionCounts;
 use rusqlite::{Connection, ffi};
 

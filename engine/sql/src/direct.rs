@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::Outcome;
-use ringlite_runtime::lock;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{
     Column, Error, Executed, RecordedWork, RowBatch, SessionCounts, Value, Work, WriteId,

@@ -5,7 +5,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::Error;
 use ringlite_vfs::JointCommit;
 use rusqlite::{Connection, ffi};

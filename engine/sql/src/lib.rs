@@ -8,7 +8,7 @@
 //! [`reader`] or a [`borrowed_connection`]. Only this crate and the VFS open live databases.
 
 #[macro_use]
-extern crate ringlite_runtime;
+extern crate ringlite_os;
 
 #[macro_use(mutation)]
 extern crate ringlite_raft;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::{Digest, Error, LogIndex};
 use ringlite_vfs::{CommitPoint, Database, PageNumber, PageSize, StableCopy, VfsError};
 use xxhash_rust::xxh3::Xxh3;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use ringlite_runtime::printable::shorten;
+use ringlite_os::printable::shorten;
 use ringlite_types::varint::{put_number, take_number};
 use ringlite_types::{
     BatchProgress, Column, ColumnKind, Error, Executed, Nanoseconds, PackedRows, RowBatch,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 /// After this time the next one starts anyway, since the first may be waiting for it.
 const TURN_MAX: Duration = Duration::from_secs(2);

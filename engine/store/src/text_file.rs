@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use ringlite_runtime::typed_input::read_text;
+use ringlite_os::small_file::read_text;
 
 const FILE_MIB_MAX: u64 = 4;
 

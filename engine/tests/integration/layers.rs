@@ -10,20 +10,21 @@ use serde_json::Value;
 /// The packages of the workspace, lowest first. Each may depend on those before it.
 const CRATES: &[&str] = &[
     "ringlite-ids",
+    "ringlite-os",
     "ringlite-functions",
     "ringlite-raft",
     "ringlite-vfs",
     "ringlite-types",
+    "ringlite-store",
     "ringlite-entries",
     "ringlite-syntax",
     "ringlite-users",
     "ringlite-dqlite-files",
     "ringlite-runtime",
+    "ringlite-protocol",
     "ringlite-replica",
-    "ringlite-store",
     "ringlite-changes",
     "ringlite-log",
-    "ringlite-protocol",
     "ringlite-sql",
     "ringlite-client",
     "ringlite-peers",
@@ -48,6 +49,7 @@ const CRATES: &[&str] = &[
 /// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
     "version",
+    "certificate_expiry",
     "replica_status",
     "shard",
     "server",

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| drop(ringlite_runtime::tls::Subject::of(data)));
+fuzz_target!(|data: &[u8]| drop(ringlite_os::tls::Subject::of(data)));

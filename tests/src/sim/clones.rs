@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use ringlite_log::cluster_id::with_branch;
 use ringlite_log::{Identity, KnownMember};
+use ringlite_os::transport::Transport;
 use ringlite_peers::Peers;
 use ringlite_peers::copies::Copies;
 use ringlite_peers::handshake::{Purpose, Verdict};
 use ringlite_raft::NodeId;
-use ringlite_runtime::transport::Transport;
 
 use super::random::Random;
 use super::tally::{Kind, Tally};

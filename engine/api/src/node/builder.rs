@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use ringlite_node::shard;
 use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
-use ringlite_runtime::tls::TlsFiles;
-use ringlite_runtime::transport::Dialer;
+use ringlite_os::tls::TlsFiles;
+use ringlite_os::transport::Dialer;
 use ringlite_sql::functions::Function;
 use ringlite_types::{FormatLevel, NodeAddress, NodeId};
 use ringlite_vfs::Extension;

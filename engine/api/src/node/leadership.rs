@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use event_listener::{EventListener, Listener as _};
-use ringlite_runtime::deadline;
+use ringlite_os::deadline;
 use ringlite_types::{Error, Result};
 
 use super::Node;

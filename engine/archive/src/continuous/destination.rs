@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use ringlite_runtime::whole_file::WholeFile;
+use ringlite_os::whole_file::WholeFile;
 use ringlite_store::Store;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

@@ -15,7 +15,7 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use ringlite_client::{Client, ClientError, ClientOptions, DatabaseDigest};
 use ringlite_node::local_cluster::{Launch, LocalCluster};
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::Value;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::local_cluster::LocalCluster;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 use super::{DATABASE, DemoError, START_TIMEOUT};
 

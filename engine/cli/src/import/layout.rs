@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::BufRead;
 
+use ringlite_os::text_file::TextFile;
+
 use super::options::{self, Options};
 use super::records::{Dialect, Fault, Record, Records};
 use super::source::{Reading, Source};
 use super::target::Target;
 use super::{ImportError, Result};
-use ringlite_runtime::text_file::TextFile;
 
 /// Of those that fit a file equally well, the last one is least likely a part of a text.
 const SEPARATORS: [u8; 4] = *b",|;\t";

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use encoding_rs::Encoding;
+use ringlite_os::text_file::TextFile;
 
 use super::{ImportError, Result};
 use crate::progress::Progress;
 use crate::shell::Stop;
-use ringlite_runtime::text_file::TextFile;
 
 /// A file, or a copy of what has come through a pipe.
 pub(super) struct Source {

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
-use ringlite_runtime::printable;
+use ringlite_os::printable;
 
 const BUFFER_BYTES: usize = 64 << 10;
 

@@ -61,7 +61,7 @@ impl Assistant {
             .filter_map(ask)
             .flat_map(|at| at.rows.concat());
         let name = |value| match value {
-            Value::Text(name) if ringlite_runtime::printable::escape(&name) == name => Some(name),
+            Value::Text(name) if ringlite_os::printable::escape(&name) == name => Some(name),
             _ => None,
         };
         values.filter_map(name).collect()

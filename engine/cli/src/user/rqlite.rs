@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ringlite_runtime::typed_input::read_text;
+use ringlite_os::small_file::read_text;
 use ringlite_users::{ANYBODY, Permissions};
 use serde::Deserialize;
 use serde::de::Error as _;

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use ringlite_os::lock;
 use ringlite_protocol::status::WebhookStatus;
-use ringlite_runtime::lock;
 use ringlite_session::StreamProgress;
 
 use super::report::{CapturePeriod, Loss, Losses};

@@ -1,9 +1,9 @@
 //! Turns a connection into a [link](ringlite_protocol::link) to the leader of a database.
 
+use ringlite_os::deadline;
+use ringlite_os::tls::BlockingStream;
+use ringlite_os::transport::Transport;
 use ringlite_protocol::{Request, Response, SessionRequest};
-use ringlite_runtime::deadline;
-use ringlite_runtime::tls::BlockingStream;
-use ringlite_runtime::transport::Transport;
 
 use crate::connection::Connection;
 use crate::{ClientError, ClientOptions, leader, success};

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use ringlite_os::lock;
 use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus, decode_reply};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience};
 use ringlite_protocol::{BODY_BYTES_MAX, OPEN_DECLARED_TYPES};
-use ringlite_runtime::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_types::{Error, Reply, TransactionState, Work, WriteTag};
 use rusqlite::ffi;

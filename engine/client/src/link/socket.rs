@@ -4,7 +4,7 @@ use std::io::Result;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use ringlite_runtime::executor::ignore_unless_tcp;
+use ringlite_os::transport::ignore_unless_tcp;
 use socket2::{SockRef, TcpKeepalive};
 
 /// The kernel takes little more than it can send, so that new messages overtake large ones.

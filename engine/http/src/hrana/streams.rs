@@ -8,7 +8,8 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::{executor, lock};
+use ringlite_os::lock;
+use ringlite_runtime::executor;
 use ringlite_session::StreamSession;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_types::{Account, SessionCounts};

@@ -14,9 +14,9 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, header};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::Principal;
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
 use ringlite_session::{Attempted, Failure};
 use ringlite_sql::memory::Reservation;
 use rustix::io::Errno;
@@ -218,11 +218,8 @@ fn streamed(connection: Connection, body: Incoming) -> Body {
 }
 
 async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
-    let stream = http
-        .pool
-        .transport
-        .connect(address, CONNECT_TIME_MAX)
-        .await?;
+    let stream =
+        ringlite_runtime::stream::connect(&http.pool.transport, address, CONNECT_TIME_MAX).await?;
     let socket = stream.as_fd().try_clone_to_owned()?;
     let io = Io::new(stream, Vec::new());
     let (requests, driver) = http1::Builder::new()

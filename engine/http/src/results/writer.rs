@@ -14,7 +14,7 @@ use futures_lite::future::{Boxed, poll_fn};
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame};
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_sql::memory::Reservation;
 
 use super::super::responses::{JSON, Response, build_response};

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ringlite_os::transport::ignore_unless_tcp;
+use ringlite_runtime::executor;
+use ringlite_runtime::machine::requirements;
+use ringlite_sql::memory::{Charge, Reservation};
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 
 use crate::shard::handles::Shards;
-use ringlite_runtime::executor::{self, ignore_unless_tcp};
-use ringlite_runtime::machine::requirements;
-use ringlite_sql::memory::{Charge, Reservation};
 
 /// The node reserves at least this many descriptors, or three eighths of all.
 const OWN_DESCRIPTORS_MIN: usize = 96;

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringlite_runtime::logging::RepeatLimit;
-use ringlite_runtime::printable::shorten;
+use ringlite_os::logging::RepeatLimit;
+use ringlite_os::printable::shorten;
 use ringlite_users::Users;
 
 /// The reason may quote a name that the client has chosen.

@@ -31,7 +31,7 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::Input;
 use ringlite_replica::request::Request as ShardRequest;
 use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{
     Error, Reply, RowLimit, SessionId, SessionOptions, Source, StatementId, TransactionState, Work,
     WriteTag,

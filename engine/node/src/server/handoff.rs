@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use event_listener::Event;
+use ringlite_peers::handshake::Hello;
+use ringlite_runtime::executor::{self, Closed, Receiver, Sender};
+use ringlite_runtime::stream::{Detached, Stream};
 
 use super::admission::{Admission, Place};
 use super::http::HttpFactory;
 use super::{Gateway, dqlite, greet_peer};
-use ringlite_peers::handshake::Hello;
-use ringlite_runtime::executor::{self, Closed, Receiver, Sender};
-use ringlite_runtime::tls::{Detached, Stream};
 
 /// A connection on its way to another executor.
 pub(super) enum MovedConnection {

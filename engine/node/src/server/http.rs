@@ -9,15 +9,14 @@ use std::time::Duration;
 
 use futures_lite::future::BoxedLocal;
 use futures_lite::{AsyncRead, AsyncReadExt as _};
-
 use ringlite_protocol::link::Call;
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::stream::Stream;
 
 use super::Gateway;
 use super::admission::Place;
 pub use super::link::receive as receive_request;
 use crate::shard::Shard;
-use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::Stream;
 
 /// The response to a plaintext request at a port that requires TLS.
 pub(super) const PLAIN_REFUSED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\

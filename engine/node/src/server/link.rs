@@ -14,7 +14,7 @@ use ringlite_protocol::link::messages::{Header, HttpResponse, Kind};
 use ringlite_protocol::link::{CALLS_MAX, Call, Link, Side};
 use ringlite_raft::{NodeId, Term};
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_sql::memory::{Exhausted, Reservation};
 use ringlite_types::{Account, Error};
 use session::SessionQueue;

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use passwords::Passwords;
+use ringlite_os::printable::shorten;
 use ringlite_protocol::Principal;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::printable::shorten;
 use ringlite_types::{BusyReason, Error};
 use ringlite_users::{PasswordError, Refused, Users};
 use throttle::{Admission, Credentials, Throttle};

@@ -27,17 +27,18 @@ pub(crate) use handoff::{Handoff, HandoffReceiver};
 use http::Restriction;
 use logins::Logins;
 pub(crate) use managed::ManagedNode;
-
-use crate::shard::Shard;
-use crate::shard::handles::Shards;
+use ringlite_os::tls::{NO_TLS_ALERT, is_tls_handshake};
+use ringlite_os::transport::Transport;
 use ringlite_peers::discovery::Seeking;
 use ringlite_peers::formation::{self, SharedIdentity};
 use ringlite_peers::handshake::{HELLO_BYTES, Hello, PEER_MAGIC, Purpose, Verdict};
 use ringlite_protocol::FailureCode;
 use ringlite_runtime::executor::{self, Task, TcpListener, TcpStream, with_timeout};
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::tls::{NO_TLS_ALERT, Stream, is_tls_handshake};
-use ringlite_runtime::transport::Transport;
+use ringlite_runtime::stream::Stream;
+
+use crate::shard::Shard;
+use crate::shard::handles::Shards;
 
 /// The state that the connections of one executor share. At a node's first start, there is no shard
 /// until the cluster has formed.

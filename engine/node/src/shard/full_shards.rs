@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 /// The shards of a node that count its disk as nearly full.
 #[derive(Default)]

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use ringlite_entries::ClusterSettings;
 use ringlite_log::branch::Branch;
+use ringlite_os::lock;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookStatus};
 use ringlite_raft::{LogIndex, NodeId};
 use ringlite_replica::{Guidance, Impairment};
-use ringlite_runtime::lock;
 use ringlite_sql::functions::Functions;
 use ringlite_sql::statistics::Totals;
 use ringlite_types::{Account, Result, ShardPlace, shard_of};

@@ -5,8 +5,8 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener};
+use ringlite_os::lock;
 use ringlite_raft::{NodeId, Term};
-use ringlite_runtime::lock;
 use ringlite_types::{Error, NodeAddress};
 
 /// After a leadership transfer the former leader responds within this time, which spares a retry.

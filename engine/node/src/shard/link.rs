@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 pub use connection::Connection;
 use connection::Dialer;
 use futures_lite::FutureExt as _;
+use ringlite_os::lock;
+use ringlite_os::transport::Transport;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
-use ringlite_runtime::lock;
-use ringlite_runtime::transport::Transport;
 
 use super::leadership::Leadership;
 use super::positions::Positions;

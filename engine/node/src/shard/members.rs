@@ -28,7 +28,7 @@ use ringlite_peers::{Incoming, Peers};
 use ringlite_raft::{MemberRole, Membership, NodeId};
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 use super::halt::Halt;
 use super::handles::Shards;

@@ -10,7 +10,7 @@ use ringlite_peers::frame::Frame;
 use ringlite_peers::handshake::Purpose;
 use ringlite_raft::LogIndex;
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_sql::{PinnedPages, Sql};
 use ringlite_types::{DatabaseId, NodeAddress};
 use ringlite_vfs::{CommitPoint, Database, PageNumber};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use ringlite_peers::Incoming;
 use ringlite_peers::handshake::Hello;
 use ringlite_raft::NodeId;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 use super::{Shard, pages};
 

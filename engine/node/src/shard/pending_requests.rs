@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use ringlite_os::lock;
 use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::request::{Replied, Request};
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor::Signal;
-use ringlite_runtime::lock;
 use ringlite_runtime::slow_commits::Trace;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{

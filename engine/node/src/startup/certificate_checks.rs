@@ -4,10 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use ringlite_os::tls::{Tls, utc};
+use ringlite_runtime::executor;
+
 use super::error::{NodeError, settings};
 use crate::shard::handles::Shards;
-use ringlite_runtime::executor;
-use ringlite_runtime::tls::{Tls, utc};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// How long before its expiry a certificate is reported.

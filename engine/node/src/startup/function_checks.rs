@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use crate::shard::handles::Shards;
 use ringlite_client::{Client, ClientOptions};
+use ringlite_os::transport::Transport;
 use ringlite_protocol::status::NodeStatus;
 use ringlite_runtime::executor;
-use ringlite_runtime::transport::Transport;
+
+use crate::shard::handles::Shards;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use ringlite_os::deadline;
+use ringlite_os::transport::Transport;
 use ringlite_replica::Status;
-use ringlite_runtime::deadline;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::{Error, NodeAddress, Result};
 
 use super::error::NodeError;

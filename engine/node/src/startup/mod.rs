@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use ringlite_entries::{ClusterSettings, RoleTargets};
 use ringlite_log::{Claim, ClaimReason, DataDirectory, Identity, Owner, SEGMENT_BYTES, set_aside};
+use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_os::transport::Transport;
 use ringlite_peers::joining::Introduction;
 use ringlite_peers::seeds::{Seeds, Source};
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
 use ringlite_runtime::executor::{self, Spin};
 use ringlite_runtime::machine::{awake, requirements};
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
 use ringlite_sql::functions::Functions;
 use ringlite_types::{AddressSyntax, SHARDS_MAX};
 use rustix::thread::CpuSet;

@@ -4,10 +4,10 @@ use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{NodeStatus, ShardStatus};
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_runtime::machine::requirements::io_uring_problem;
-use ringlite_runtime::tls::certificate_days_left;
 use ringlite_types::Account;
 
 use super::handle::NodeHandle;
+use crate::certificate_expiry::certificate_days_left;
 use crate::replica_status;
 use crate::shard::commands::ShardCommand;
 

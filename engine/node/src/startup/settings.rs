@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_entries::ClusterSettings;
+use ringlite_os::tls::TlsFiles;
+use ringlite_os::transport::Dialer;
+use ringlite_os::unexpanded_path;
 use ringlite_raft::FormatLevel;
-use ringlite_runtime::tls::TlsFiles;
-use ringlite_runtime::transport::Dialer;
-use ringlite_runtime::typed_input;
 use ringlite_sql::RunLimits;
 use ringlite_sql::functions::Function;
 use ringlite_types::NodeAddress;
@@ -125,7 +125,7 @@ impl NodeSettings {
 
     /// Logs the warnings. It also checks the data directory, which a library passes directly.
     pub(super) fn report_warnings(&mut self) -> Result<(), String> {
-        let checked = typed_input::check_path(&self.data);
+        let checked = unexpanded_path::check_path(&self.data);
         if let Some(warning) = checked.map_err(|reason| format!("the data directory: {reason}"))? {
             self.warnings.insert("data", warning);
         }

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 use super::error::NodeError;
 use crate::shard::commands::{Commands, ShardCommand};

@@ -9,9 +9,9 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use ringlite_os::{deadline, lock};
+
 use super::{TcpStream, unblock};
-use crate::deadline;
-use crate::lock;
 
 const ADDRESSES_KEPT_FOR: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);

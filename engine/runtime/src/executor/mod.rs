@@ -46,7 +46,6 @@ pub use stalls::TaskStall;
 pub use tcp::{TcpListener, TcpStream, unacknowledged_bytes};
 use timer::Timers;
 pub use timer::{Sleep, sleep, with_timeout};
-pub use unix::ignore_unless_tcp;
 
 pub use crate::dma_buffer::{DmaBuffer, allocate};
 use crate::machine::cores::WorkerCores;

@@ -4,10 +4,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use ringlite_os::lock;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::Runnable;
-use crate::lock;
 
 /// The state that an executor shares with the wakers of its tasks.
 pub(super) struct Remote {

@@ -12,13 +12,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use ringlite_os::transport::ignore_unless_tcp;
 use rustix::event::PollFlags;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use super::ring::{Transfer, Watched};
 use super::timer::{Sleep, sleep, with_timeout};
-use super::unix::{self, ignore_unless_tcp};
-use super::{consume_budget, current, current_if_any};
+use super::{consume_budget, current, current_if_any, unix};
 
 /// The most bytes that one operation sends. If a send has to wait for buffer space more than a
 /// hundred times, the kernel moves it to a worker thread, which it then blocks.

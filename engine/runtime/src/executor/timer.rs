@@ -7,9 +7,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use ringlite_os::deadline;
+
 use super::current;
 use super::ring::Ring;
-use crate::deadline;
 
 /// A timer's deadline, and a sequence number that distinguishes equal deadlines.
 type Alarm = (Instant, u64);

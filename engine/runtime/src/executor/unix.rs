@@ -3,16 +3,7 @@
 use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
-use rustix::io::Errno;
 use rustix::net::SocketAddrUnix;
-
-/// Takes the result of setting a TCP option, and ignores that a Unix socket has no such options.
-pub fn ignore_unless_tcp(result: Result<(), impl Into<io::Error>>) -> io::Result<()> {
-    match result.map_err(Into::into) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => Ok(()),
-        result => result,
-    }
-}
 
 /// Whether the socket has an abstract name. Unlike a path, such a name has no permissions.
 pub(super) fn is_abstract(socket: BorrowedFd<'_>) -> io::Result<bool> {

@@ -1,11 +1,12 @@
 //! Admits the batches of all threads of a node, until a clean stop has let their writes finish.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringlite_os::lock;
 use ringlite_runtime::executor;
-use ringlite_runtime::lock;
 
 /// How long a clean stop waits for running writes.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(5);

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_client::link::{LinkEnd, OpenedLink, configure_socket};
+use ringlite_os::tls::BlockingStream;
 use ringlite_protocol::link::{Link, Side};
-use ringlite_runtime::tls::BlockingStream;
 use ringlite_types::{Error, LogIndex, Result, WriteIds};
 
 use crate::machine::LEADER_TIMEOUT;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use ringlite_client::link::{LinkDialer, LinkEnd as _, OpenedLink};
 use ringlite_client::{ClientError, ClientOptions};
-use ringlite_runtime::lock;
+use ringlite_os::lock;
+use ringlite_os::transport::Transport;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::transport::Transport;
 use ringlite_types::{Error, LogIndex, LogPosition, Result, Term, WriteIds};
 
 use super::connection::{ClientConnection, Probe};

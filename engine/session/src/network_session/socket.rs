@@ -6,7 +6,7 @@ use std::time::Duration;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ringlite_client::interrupter::Interrupter;
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_sql::is_cancelled;
 use ringlite_types::{LogPosition, SessionOptions, WriteIds};
 

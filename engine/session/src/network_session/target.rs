@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
-use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
-use ringlite_runtime::transport::Transport;
+use ringlite_os::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
+use ringlite_os::transport::Transport;
 use ringlite_types::{Error, Result};
 use rusqlite::ffi;
 

@@ -222,8 +222,9 @@ mod tests {
     use futures_lite::future::poll_once;
     use ringlite_node::shard::handles::ShardHandle;
     use ringlite_node::shard::readers::Readers;
+    use ringlite_os::transport;
+    use ringlite_runtime::executor;
     use ringlite_runtime::machine::cores::WorkerCores;
-    use ringlite_runtime::{executor, transport};
     use ringlite_types::pragmas::Settings;
     use ringlite_types::{NodeAddress, NodeId};
 

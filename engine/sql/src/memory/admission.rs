@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use event_listener::Event;
 use futures_lite::FutureExt as _;
+use ringlite_os::lock;
 use ringlite_runtime::executor;
-use ringlite_runtime::lock;
 
 use super::{Consumer, has_room_for, large_budget_bytes};
 

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 use super::{Admitted, Charge, Consumer, has_room_for, large_budget_bytes, limit_bytes};
 use crate::turns::Turn;

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
+use ringlite_os::printable::shorten;
 use ringlite_replica::request::Outcome;
-use ringlite_runtime::printable::shorten;
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::reads_journal_mode;
 use ringlite_types::{

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use ringlite_os::lock;
 use ringlite_replica::request::ConnectionState;
-use ringlite_runtime::lock;
 use ringlite_types::Error;
 use ringlite_types::pragmas::Settings;
 

@@ -14,11 +14,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ringlite_os::lock;
+use ringlite_os::printable::shorten;
 use ringlite_types::statistics::StatementTotal;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-use ringlite_runtime::lock;
-use ringlite_runtime::printable::shorten;
 
 const ENTRIES_MAX: usize = 2_000;
 /// How many entries are evicted together, since each eviction ranks all of them.

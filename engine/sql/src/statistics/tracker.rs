@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::statistics::RunningStatement;
 
 use crate::statistics::totals::{Meter, Sample, Totals};

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::Error;
 use rusqlite::ffi;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use ringlite_entries::writes::commit_note;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::WriteId;
 use ringlite_vfs::CommitNote;
 

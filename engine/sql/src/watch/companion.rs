@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::StopReason;
-use ringlite_runtime::lock;
 use ringlite_vfs::{CommitNote, Companion, LargeCommit, Progress, Refusal, Verdict};
 
 use super::Watch;

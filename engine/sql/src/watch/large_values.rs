@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 
 use super::Watch;
 use super::allocations::enforced_limit;

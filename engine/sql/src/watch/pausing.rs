@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_vfs::{DiskWait, Missing};
 
 use super::Watch;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite_runtime::printable::shorten;
+use ringlite_os::printable::shorten;
 
 use super::clock::{NEVER, limit_ns};
 use super::{Stopper, Watch};

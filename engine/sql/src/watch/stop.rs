@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::StopReason;
-use ringlite_runtime::lock;
 use ringlite_types::Error;
 use rusqlite::{InterruptHandle, ffi};
 

@@ -15,8 +15,8 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::StopReason;
-use ringlite_runtime::lock;
 
 use super::Watch;
 

@@ -155,7 +155,7 @@ impl Client {
         let configured = |name: &str| variable(name).or_else(|| choice.setting(name));
         let bucket = resolve(location, &configured).map_err(StoreError::Invalid)?;
         if let Some(warning) = unused_configuration(location, &bucket, variable) {
-            ringlite_runtime::warn!("{warning}");
+            ringlite_os::warn!("{warning}");
         }
         let is_https =
             (location.proxy.iter().chain([bucket.base_url()])).any(|url| url.scheme() == "https");

@@ -3,9 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
+use ringlite_os::tls::host_of;
 use ringlite_protocol::{BODY_BYTES_MAX, Principal, Request, Response};
 use ringlite_replica::Replica;
-use ringlite_runtime::tls::{Stream, host_of};
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{Account, Error, Reply};
 use ringlite_users::{Permissions, Refused, Users};
 

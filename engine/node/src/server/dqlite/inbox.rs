@@ -7,13 +7,13 @@ use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncRead as _, AsyncReadExt as _, future};
+use ringlite_protocol::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::stream::Stream;
+use ringlite_sql::memory::idle_buffer_bytes_max;
 
 use crate::server::admission::Place;
 use crate::server::large_messages::{Body, Rejection};
-use ringlite_protocol::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
-use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::Stream;
-use ringlite_sql::memory::idle_buffer_bytes_max;
 
 const READ_BYTES: usize = 16 << 10;
 /// A body of this size is not kept in the inbox, and is read in chunks of this size.
@@ -240,9 +240,10 @@ mod tests {
     use std::net::{Ipv4Addr, TcpListener};
     use std::sync::Arc;
 
+    use ringlite_runtime::executor::{self, run_for_test};
+
     use super::*;
     use crate::server::admission::Admission;
-    use ringlite_runtime::executor::{self, run_for_test};
 
     /// Only a hung node exceeds this.
     const LONG: Duration = Duration::from_secs(20);

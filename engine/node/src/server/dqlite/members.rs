@@ -12,10 +12,10 @@ use ringlite_replica::Replica;
 use ringlite_replica::request::MemberRequest;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::requirements;
-use ringlite_runtime::tls::certificate_days_left;
 use ringlite_types::{Error, Reply};
 
 use super::{ClientConnection, ShardRequest};
+use crate::certificate_expiry::certificate_days_left;
 use crate::replica_status;
 use crate::shard::commands::ShardCommand;
 

@@ -13,7 +13,8 @@ use ringlite_protocol::{
     Request, Response,
 };
 use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{Error, NodeAddress};
 
 use super::ClientConnection;
@@ -120,10 +121,7 @@ impl ClientConnection {
         if self.incoming.has_typed_errors {
             FrameHeader::announce_typed_errors(&mut bytes[size_of_val(&version)..]);
         }
-        let connecting = self
-            .gateway
-            .transport
-            .connect(&leader.address, CONNECT_TIMEOUT);
+        let connecting = stream::connect(&self.gateway.transport, &leader.address, CONNECT_TIMEOUT);
         let mut upstream = Box::pin(connecting).await?;
         admission::enable_keepalive(&upstream)?;
         if upstream.is_protected() {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use ringlite_protocol::{Dialect, FailureCode, Request, SessionRequest};
 use ringlite_replica::{Input, Replica};
-use ringlite_runtime::tls::{Detached, Stream};
+use ringlite_runtime::stream::{Detached, Stream};
 use ringlite_types::{Error, Reply, SessionId, SessionOptions, TransactionState, shard_of};
 
 use super::authentication::Caller;

@@ -2,7 +2,7 @@
 //! a node offline unless it describes itself, and then never promote it.
 
 use ringlite_protocol::{FailureCode, Request, Response};
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 use super::inbox::Inbox;
 use super::{HEARTBEAT_TIMEOUT_MS, REQUEST_TIME_PER_MIB};

@@ -10,7 +10,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use ring::hmac;
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_users::passwords::{PasswordError, check_length};
 

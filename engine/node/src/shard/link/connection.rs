@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _, future};
 use ringlite_client::link::LinkEnd;
+use ringlite_os::transport::Transport;
 use ringlite_protocol::link::{Link, Patience, Side};
 use ringlite_protocol::{
     FRAME_HEADER_BYTES, FailureCode, FrameHeader, PROTOCOL_VERSION, Principal, Request, Response,
@@ -14,8 +15,8 @@ use ringlite_protocol::{
 };
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, with_timeout};
-use ringlite_runtime::tls::Stream;
-use ringlite_runtime::transport::Transport;
+use ringlite_runtime::stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{Error, NodeAddress};
 
 use super::transport;
@@ -99,9 +100,7 @@ impl Connection {
     /// Connects, and serves the link until it ends.
     pub(super) async fn run(&self, dialer: &Dialer) {
         let served = async {
-            let stream = dialer
-                .transport
-                .connect(&self.leader.address, CONNECT_TIME_MAX);
+            let stream = stream::connect(&dialer.transport, &self.leader.address, CONNECT_TIME_MAX);
             let stream = stream.await?;
             let verdict = with_timeout(CONNECT_TIME_MAX, handshake(&stream, dialer)).await?;
             match self.verdict.get_or_init(|| verdict) {

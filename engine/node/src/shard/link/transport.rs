@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use futures_lite::{AsyncReadExt as _, FutureExt as _};
 use ringlite_client::link::configure_socket;
 use ringlite_protocol::link::{Call, Link};
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 
 /// Larger than a frame.
 const READ_BYTES: usize = 64 << 10;

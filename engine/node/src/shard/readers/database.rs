@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_sql::reader::{ReadStopper, Reader, ReaderPool, Spare};
 use ringlite_sql::{Access, Environment};
 use ringlite_types::pragmas::Settings;

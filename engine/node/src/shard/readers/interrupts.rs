@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ringlite_runtime::lock;
+use ringlite_os::lock;
 use ringlite_types::{RequestId, SessionId};
 
 /// Sessions whose last interrupt is remembered. Fewer reads than this can wait to start.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use ringlite_entries::SnapshotHead;
 use ringlite_log::Position;
+use ringlite_os::lock;
 use ringlite_peers::compression::Compressor;
 use ringlite_peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
 use ringlite_peers::frame::{CHUNK_BYTES_MAX, Frame};
-use ringlite_runtime::lock;
 use ringlite_vfs::Database;
 
 use super::arrival::out_of_sequence;

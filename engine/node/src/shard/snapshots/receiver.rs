@@ -12,7 +12,7 @@ use ringlite_peers::frame::Frame;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::Stream;
+use ringlite_runtime::stream::Stream;
 use ringlite_types::{DatabaseId, ShardPlace};
 use ringlite_vfs::Disk;
 

@@ -22,7 +22,8 @@ use ringlite_peers::handshake::Purpose;
 use ringlite_peers::pacer::SocketState;
 use ringlite_raft::NodeId;
 use ringlite_replica::Input;
-use ringlite_runtime::{executor, tls};
+use ringlite_runtime::executor;
+use ringlite_runtime::stream::Stream;
 use ringlite_sql::Sql;
 use ringlite_types::NodeAddress;
 use ringlite_vfs::Database;
@@ -182,7 +183,7 @@ struct Transfer<'a> {
 
 /// One connection of a snapshot, which may take several.
 struct SnapshotConnection {
-    stream: tls::Stream,
+    stream: Stream,
     departure: Departure,
     opened_at: Instant,
 }

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use bytesize::{GIB, KIB, MIB, TIB};
+use ringlite_os::tls::TlsFiles;
 use ringlite_raft::FormatLevel;
-use ringlite_runtime::tls::TlsFiles;
 use ringlite_types::SHARDS_MAX;
 
 use super::setting::Field::*;

@@ -4,7 +4,8 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringlite_runtime::typed_input::{check_path, months_warning};
+use ringlite_os::duration_units::months_warning;
+use ringlite_os::unexpanded_path::check_path;
 use ringlite_types::NodeAddress;
 use ringlite_vfs::Extension;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use ringlite_os::small_file::read_text;
 use toml_span::ErrorKind;
 use toml_span::value::{Value, ValueInner};
 
@@ -13,7 +14,6 @@ use super::parse::Parsed;
 use super::secrets::reject_key;
 use super::setting::Setting;
 use crate::startup::error::{NodeError, settings as invalid};
-use ringlite_runtime::typed_input::read_text;
 
 /// The environment variable that names the configuration file.
 pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";

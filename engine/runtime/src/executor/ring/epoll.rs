@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringlite_os::lock;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{EventfdFlags, PollFlags, Timespec, eventfd};
@@ -19,7 +20,6 @@ use rustix::io::Errno;
 use rustix::net::SendFlags;
 
 use super::{DmaBuffer, Ring, Transfer, Watched, event_mask, signal};
-use crate::lock;
 use crate::machine::cores::WorkerCores;
 
 /// The most events that one system call returns.

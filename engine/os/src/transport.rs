@@ -8,9 +8,10 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use rustix::io::Errno;
+
 use crate::deadline;
-use crate::executor::{self, TcpStream, ignore_unless_tcp};
-use crate::tls::{BlockingStream, Stream, Tls, host_of};
+use crate::tls::{BlockingStream, Tls, host_of};
 
 type Dial = dyn Fn(&str) -> io::Result<OwnedFd> + Send + Sync;
 
@@ -63,43 +64,13 @@ impl Transport {
         }
     }
 
-    /// Connects to a node. `time` limits the TCP connect and the TLS handshake separately. A dialer
-    /// applies its own limit, since its call cannot be cancelled.
-    pub async fn connect(&self, address: &str, time: Duration) -> io::Result<Stream> {
-        self.connect_as(address, host_of(address), time).await
-    }
-
-    /// Like [`Transport::connect`], but verifies the node's certificate against `host`.
-    pub async fn connect_as(
-        &self,
-        address: &str,
-        host: &str,
-        time: Duration,
-    ) -> io::Result<Stream> {
-        let socket = self.socket(address, time).await?;
-        let Some(tls) = &self.tls else {
-            return Ok(Stream::plain(socket));
-        };
-        match executor::with_timeout(time, Stream::connect(socket, host, tls)).await {
-            // The node may run a version without TLS, or not be configured for it yet.
-            Err(error) if tls.allows_plain() => {
-                debug!("connecting to {address} without TLS: {error}");
-                Ok(Stream::plain(self.socket(address, time).await?))
-            }
-            secured => secured,
+    /// Calls the application's dialer, which may block.
+    pub fn dial(&self, address: &str) -> io::Result<OwnedFd> {
+        let dialer = self.dialer.as_ref().expect("the transport has a dialer");
+        match &*dialer.read().unwrap_or_else(PoisonError::into_inner) {
+            Some(Dialer(dial)) => dial(address),
+            None => Err(io::Error::other("the node has stopped")),
         }
-    }
-
-    async fn socket(&self, address: &str, time: Duration) -> io::Result<TcpStream> {
-        let socket = match self.dialer.clone() {
-            None => executor::connect(address, time).await?,
-            Some(dialer) => {
-                let address = address.to_owned();
-                TcpStream::new(executor::unblock(move || dial(&dialer, &address)).await?)?
-            }
-        };
-        socket.set_nodelay()?;
-        Ok(socket)
     }
 
     /// Opens a blocking connection. `time` limits the attempts for all addresses of a name
@@ -118,7 +89,7 @@ impl Transport {
         };
         let connect = |tls| {
             let socket = match &self.dialer {
-                Some(dialer) => dial(dialer, address)?.into(),
+                Some(_) => self.dial(address)?.into(),
                 None => connect_to_any(&resolved, time)?,
             };
             socket.set_nonblocking(false)?;
@@ -128,7 +99,7 @@ impl Transport {
         };
         let tls = self.tls.as_deref();
         let connected = match connect(tls) {
-            // As in `connect_as`.
+            // The node may not be configured for TLS yet.
             Err(_) if tls.is_some_and(Tls::allows_plain) => connect(None),
             connected => connected,
         };
@@ -136,10 +107,11 @@ impl Transport {
     }
 }
 
-fn dial(dialer: &RwLock<Option<Dialer>>, address: &str) -> io::Result<OwnedFd> {
-    match &*dialer.read().unwrap_or_else(PoisonError::into_inner) {
-        Some(Dialer(dial)) => dial(address),
-        None => Err(io::Error::other("the node has stopped")),
+/// Takes the result of setting a TCP option, and ignores that a Unix socket has no such options.
+pub fn ignore_unless_tcp(result: Result<(), impl Into<io::Error>>) -> io::Result<()> {
+    match result.map_err(Into::into) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP) => Ok(()),
+        result => result,
     }
 }
 
@@ -152,10 +124,7 @@ pub fn set_timeout(socket: &std::net::TcpStream, time: Duration) -> io::Result<(
 }
 
 /// Tries the addresses of a name in order, and blocks meanwhile.
-pub(crate) fn connect_to_any(
-    addresses: &[SocketAddr],
-    time: Duration,
-) -> io::Result<std::net::TcpStream> {
+pub fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> io::Result<std::net::TcpStream> {
     let mut failure = io::Error::new(ErrorKind::NotFound, "the name resolves to no address");
     for (address, time) in deadline::attempts(addresses, time) {
         // A timeout of zero is invalid.

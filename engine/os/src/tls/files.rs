@@ -205,8 +205,7 @@ impl Certificates {
         Some(Arc::clone(&servers[usize::from(allows_anonymous)]))
     }
 
-    /// Verifies that the presented certificate chain is valid for a node at `host`.
-    pub(super) fn check_node(
+    fn check_node(
         &self,
         presented: Option<&[CertificateDer<'_>]>,
         host: &str,
@@ -439,15 +438,16 @@ impl Tls {
         current.certificates = new;
     }
 
+    /// Verifies that a peer's certificate chain is valid for a node at `host`.
+    pub fn check_node(
+        &self,
+        presented: Option<&[CertificateDer<'_>]>,
+        host: &str,
+    ) -> std::io::Result<()> {
+        self.current().check_node(presented, host)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Current> {
         lock(&self.current)
     }
-}
-
-/// The whole days until a node's certificate expires.
-pub async fn certificate_days_left(tls: Option<Arc<Tls>>) -> Option<u64> {
-    let tls = tls?;
-    let expiry = crate::executor::unblock(move || tls.ends()).await;
-    let left = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
-    Some(left.map_or(0, |left| left.as_secs() / (24 * 3_600)))
 }

@@ -1,22 +1,19 @@
-//! TLS: certificates, their verification, and connections that may be encrypted.
+//! TLS: certificates, their verification, the state of a connection, and blocking streams.
 
-mod async_io;
 mod blocking;
 mod diagnosis;
 mod error;
 mod files;
 mod pem;
 mod session;
-mod stream;
 mod subject;
 mod verifier;
 
-pub use async_io::AsyncStream;
 pub use blocking::BlockingStream;
 pub use error::{TlsError, date_error, utc};
-pub use files::{Login, Tls, TlsFiles, TlsPolicy, certificate_days_left};
+pub use files::{Login, Tls, TlsFiles, TlsPolicy};
 pub use pem::{normalise_pem, read_pem};
-pub use stream::{Detached, Stream};
+pub use session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, TlsState};
 pub use subject::Subject;
 
 /// Whether a connection's first bytes are the start of a TLS handshake record (major version 3).

@@ -10,7 +10,7 @@ pub fn after(time: Duration) -> Instant {
 
 /// Divides `time` among sequential attempts, one for each item. Each attempt gets an equal share of
 /// the time that remains when it starts.
-pub(crate) fn attempts<T>(all: &[T], time: Duration) -> impl Iterator<Item = (&T, Duration)> {
+pub fn attempts<T>(all: &[T], time: Duration) -> impl Iterator<Item = (&T, Duration)> {
     let begun = Instant::now();
     let counts = (1..=u32::try_from(all.len()).unwrap_or(u32::MAX)).rev();
     let part = move |count| time.saturating_sub(begun.elapsed()) / count;

@@ -1,26 +1,48 @@
 //! The TLS state of one connection, without IO.
 
 use std::io::{ErrorKind, Read as _, Result, Write as _};
+use std::sync::Arc;
 
-use rustls::Connection;
+use rustls::{ClientConnection, Connection, ServerConnection};
 
 use super::error::connection_error;
+use super::files::{Tls, server_name};
 use super::subject::Subject;
 
 /// The size of one socket read.
-pub(super) const READ_BYTES: usize = 16 << 10;
+pub const READ_BYTES: usize = 16 << 10;
 /// The most bytes that are encrypted in one step, which takes about 20 µs.
-pub(super) const ENCRYPT_CHUNK_BYTES: usize = 64 << 10;
+pub const ENCRYPT_CHUNK_BYTES: usize = 64 << 10;
 
-pub(super) struct Session {
+/// Encrypts and decrypts the bytes of one connection.
+pub struct TlsState {
     connection: Connection,
     /// Received bytes, of which rustls has consumed the first `consumed`.
     received: Vec<u8>,
     consumed: usize,
 }
 
-impl Session {
-    pub(super) fn new(connection: impl Into<Connection>) -> Self {
+impl TlsState {
+    /// A client, which verifies that the certificate is valid for `host`. It may reload the files.
+    pub fn client(tls: &Tls, host: &str) -> Result<Self> {
+        let config = Arc::clone(&tls.current().client);
+        let connection = ClientConnection::new(config, server_name(host)?);
+        Ok(Self::new(
+            connection.map_err(|error| connection_error(&error))?,
+        ))
+    }
+
+    /// A server. With `allows_anonymous`, it requires no client certificate.
+    pub fn server(tls: &Tls, allows_anonymous: bool) -> Result<Self> {
+        let config = tls.current().server(allows_anonymous);
+        let config = config.ok_or_else(|| std::io::Error::other("no certificate is configured"))?;
+        let connection = ServerConnection::new(config);
+        Ok(Self::new(
+            connection.map_err(|error| connection_error(&error))?,
+        ))
+    }
+
+    fn new(connection: impl Into<Connection>) -> Self {
         let mut connection = connection.into();
         connection.set_buffer_limit(None);
         Self {
@@ -30,12 +52,13 @@ impl Session {
         }
     }
 
-    pub(super) fn connection(&self) -> &Connection {
+    /// The state in rustls.
+    pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
     /// The subject of the peer's certificate, once the handshake is complete.
-    pub(super) fn subject(&self) -> Option<Subject> {
+    pub fn subject(&self) -> Option<Subject> {
         match self.connection.is_handshaking() {
             true => None,
             false => Subject::of(self.connection.peer_certificates()?.first()?),
@@ -43,7 +66,7 @@ impl Session {
     }
 
     /// Stores bytes from the socket. All earlier bytes must have been consumed.
-    pub(super) fn receive(&mut self, bytes: Vec<u8>) {
+    pub fn receive(&mut self, bytes: Vec<u8>) {
         debug_assert_eq!(self.consumed, self.received.len());
         (self.received, self.consumed) = (bytes, 0);
     }
@@ -63,13 +86,13 @@ impl Session {
     }
 
     /// Advances the handshake as far as the received bytes allow. This may take milliseconds.
-    pub(super) fn handshake(&mut self) -> Result<()> {
+    pub fn handshake(&mut self) -> Result<()> {
         while self.connection.is_handshaking() && self.process_received()? {}
         Ok(())
     }
 
     /// Reads plaintext. Returns 0 at the end of the stream, and `None` if more input is needed.
-    pub(super) fn decrypt(&mut self, into: &mut [u8]) -> Result<Option<usize>> {
+    pub fn decrypt(&mut self, into: &mut [u8]) -> Result<Option<usize>> {
         loop {
             match self.connection.reader().read(into) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -84,7 +107,7 @@ impl Session {
     }
 
     /// Encrypts `bytes`. The result also includes any handshake records or alerts that are pending.
-    pub(super) fn encrypt(&mut self, bytes: &[u8]) -> Result<Vec<u8>> {
+    pub fn encrypt(&mut self, bytes: &[u8]) -> Result<Vec<u8>> {
         self.connection.writer().write_all(bytes)?;
         let mut encrypted = Vec::with_capacity(bytes.len() + bytes.len() / 64 + 256);
         while self.connection.wants_write() {
@@ -94,7 +117,7 @@ impl Session {
     }
 
     /// Returns the last bytes to send, which end with `close_notify`.
-    pub(super) fn encrypt_close_notify(&mut self) -> Result<Vec<u8>> {
+    pub fn encrypt_close_notify(&mut self) -> Result<Vec<u8>> {
         self.connection.send_close_notify();
         self.encrypt(&[])
     }

@@ -7,7 +7,7 @@ use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{TlsError, file_error};
-use crate::typed_input::read_text;
+use crate::small_file::read_text;
 
 const FILE_MIB_MAX: u64 = 16;
 /// Replaces PEM text that was given as a path.

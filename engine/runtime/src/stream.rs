@@ -1,5 +1,8 @@
 //! An asynchronous connection, plain or encrypted.
 
+mod async_io;
+mod connect;
+
 use std::cell::RefCell;
 use std::io::{ErrorKind, Result};
 use std::net::SocketAddr;
@@ -10,26 +13,23 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use rustls::{ClientConnection, ServerConnection};
+use ringlite_os::tls::{ENCRYPT_CHUNK_BYTES, READ_BYTES, Subject, Tls, TlsState, host_of};
 
-use super::error::connection_error;
-use super::files::{Tls, server_name};
-use super::host_of;
-use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, Session};
-use super::subject::Subject;
+pub use self::async_io::AsyncStream;
+pub use self::connect::{connect, connect_as};
 use crate::executor::{self, TcpStream};
 
 /// A connection on this thread's executor. One task can read while another writes.
 pub struct Stream {
-    pub(super) socket: TcpStream,
-    pub(super) session: Option<Box<RefCell<Session>>>,
+    socket: TcpStream,
+    session: Option<Box<RefCell<TlsState>>>,
     subject: Option<Arc<Subject>>,
 }
 
 /// A connection that is moving to another executor, with its buffered input.
 pub struct Detached {
     socket: OwnedFd,
-    session: Option<Box<RefCell<Session>>>,
+    session: Option<Box<RefCell<TlsState>>>,
     subject: Option<Arc<Subject>>,
 }
 
@@ -74,12 +74,7 @@ impl Stream {
     ) -> Result<Self> {
         let (tls, first) = (Arc::clone(tls), first.to_vec());
         let begun = executor::unblock(move || {
-            let server = tls.current().server(allows_anonymous);
-            let server =
-                server.ok_or_else(|| std::io::Error::other("no certificate is configured"))?;
-            let connection =
-                ServerConnection::new(server).map_err(|error| connection_error(&error))?;
-            let mut session = Session::new(connection);
+            let mut session = TlsState::server(&tls, allows_anonymous)?;
             session.receive(first);
             Result::Ok(session)
         });
@@ -87,16 +82,13 @@ impl Stream {
     }
 
     /// Performs the client's handshake, and verifies that the certificate is valid for `host`.
-    pub(crate) async fn connect(socket: TcpStream, host: &str, tls: &Arc<Tls>) -> Result<Self> {
-        let (tls, name) = (Arc::clone(tls), server_name(host)?);
-        let begun = executor::unblock(move || {
-            let client = Arc::clone(&tls.current().client);
-            ClientConnection::new(client, name).map_err(|error| connection_error(&error))
-        });
-        Self::handshake(socket, Session::new(begun.await?)).await
+    async fn connect(socket: TcpStream, host: &str, tls: &Arc<Tls>) -> Result<Self> {
+        let (tls, host) = (Arc::clone(tls), host.to_owned());
+        let begun = executor::unblock(move || TlsState::client(&tls, &host));
+        Self::handshake(socket, begun.await?).await
     }
 
-    async fn handshake(socket: TcpStream, mut session: Session) -> Result<Self> {
+    async fn handshake(socket: TcpStream, mut session: TlsState) -> Result<Self> {
         loop {
             // Signatures are too slow for the event loop.
             let (result, subject);
@@ -138,7 +130,7 @@ impl Stream {
             .peer_certificates()
             .map(<[_]>::to_vec);
         let (tls, host) = (Arc::clone(tls), host_of(address).to_owned());
-        executor::unblock(move || tls.current().check_node(presented.as_deref(), &host)).await
+        executor::unblock(move || tls.check_node(presented.as_deref(), &host)).await
     }
 
     /// Limits each wait for data. `None` means no limit.
@@ -171,7 +163,7 @@ impl Stream {
         }
     }
 
-    async fn send_encrypted(&self, session: &RefCell<Session>, bytes: &[u8]) -> Result<()> {
+    async fn send_encrypted(&self, session: &RefCell<TlsState>, bytes: &[u8]) -> Result<()> {
         for chunk in bytes.chunks(ENCRYPT_CHUNK_BYTES) {
             let encrypted = session.borrow_mut().encrypt(chunk)?;
             self.socket.send(encrypted).await?;

@@ -4,17 +4,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 
-use rustls::ClientConnection;
-
-use super::error::connection_error;
-use super::files::{Tls, server_name};
-use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, Session};
+use super::files::Tls;
+use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, TlsState};
 use crate::lock;
 
 /// A blocking connection. Clones share it, so one thread can read while another writes.
 pub struct BlockingStream {
     socket: TcpStream,
-    session: Option<Arc<Mutex<Session>>>,
+    session: Option<Arc<Mutex<TlsState>>>,
 }
 
 impl std::fmt::Debug for BlockingStream {
@@ -31,9 +28,7 @@ impl BlockingStream {
             let session = None;
             return Ok(Self { socket, session });
         };
-        let client = Arc::clone(&tls.current().client);
-        let connection = ClientConnection::new(client, server_name(host)?);
-        let mut session = Session::new(connection.map_err(|error| connection_error(&error))?);
+        let mut session = TlsState::client(tls, host)?;
         loop {
             let result = session.handshake();
             // Send even after a failure, so that the peer gets the alert.

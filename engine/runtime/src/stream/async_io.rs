@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use ringlite_os::tls::ENCRYPT_CHUNK_BYTES;
 
-use super::session::ENCRYPT_CHUNK_BYTES;
-use super::stream::Stream;
+use crate::stream::Stream;
 
 /// A [`Stream`] that implements `AsyncRead` and `AsyncWrite`.
 pub struct AsyncStream {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// The source directories of the pure crates, relative to this one.
-const PURE: [&str; 2] = ["src", "../engine/replica/src"];
+const PURE: [&str; 2] = ["src", "../engine/core/replica/src"];
 /// Each banned string, with its alternative.
 const BANNED: [(&str, &str); 9] = [
     ("std::time", "ticks"),

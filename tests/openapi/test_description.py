@@ -16,13 +16,13 @@ from jsonschema import Draft202012Validator
 from nodes import ADMIN, IS_LONG, READER, RINGLITE, Cluster
 
 METHODS = {"GET", "POST", "PUT", "PATCH", "DELETE"}
-SOURCES = ROOT / "engine/http/src"
+SOURCES = ROOT / "engine/frontends/http/src"
 
 
 def assemble() -> Any:
     """The description in the source tree, which is needed before a node runs."""
     root, paths, schemas = (
-        json.loads((ROOT / f"engine/http/openapi/{name}.json").read_text())
+        json.loads((ROOT / f"engine/frontends/http/openapi/{name}.json").read_text())
         for name in ("root", "paths", "schemas")
     )
     root["info"]["version"] = subprocess.check_output([RINGLITE, "--version"], text=True).split()[1]

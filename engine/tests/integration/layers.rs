@@ -46,7 +46,7 @@ const CRATES: &[&str] = &[
     "ringlite-fuzz",
 ];
 
-/// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
+/// The top-level modules of `engine/server/node/src`, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
     "version",
     "certificate_expiry",
@@ -129,7 +129,7 @@ fn each_crate_depends_only_on_those_below_it() {
 #[test]
 fn each_module_imports_only_those_below_it() {
     let layer_of = |name: &String| LAYERS.iter().position(|layer| layer == name);
-    for (module, code) in sources("engine/node") {
+    for (module, code) in sources("engine/server/node") {
         let Some(name) = module.first() else {
             continue;
         };

@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    /// Newcomers go on asking, as in `engine/peers/src/joining.rs`; nodes that were removed
+    /// Newcomers go on asking, as in `engine/server/peers/src/joining.rs`; nodes that were removed
     /// are switched off.
     pub(super) fn carry_on_changes(&mut self) {
         self.call_strangers();

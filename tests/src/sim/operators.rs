@@ -151,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Stops go on, as in `engine/node/src/startup/lifecycle.rs`.
+    /// Stops go on, as in `engine/server/node/src/startup/lifecycle.rs`.
     pub(super) fn carry_on_stops(&mut self) {
         for at in 0..self.nodes.len() {
             let now = self.now;

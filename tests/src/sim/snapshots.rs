@@ -1,6 +1,6 @@
 //! Snapshots on their way, over connections that break, with the real frames and the real files at
 //! the member's end. The leader's end drives the real [`Departure`] as
-//! `engine/node/src/shard/snapshots/sender.rs` does, with smaller slices.
+//! `engine/server/node/src/shard/snapshots/sender.rs` does, with smaller slices.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -206,7 +206,7 @@ impl Cluster {
         }
     }
 
-    /// The member's end; see `engine/node/src/shard/snapshots/receiver.rs`.
+    /// The member's end; see `engine/server/node/src/shard/snapshots/receiver.rs`.
     fn member_acts(&mut self, at: usize, connection: &mut Connection) -> Verdict {
         let to = self.snapshots.under_way[at].to;
         if let Member::Installs = connection.member {
@@ -352,7 +352,7 @@ impl Cluster {
         }
     }
 
-    /// The leader's end; see `engine/node/src/shard/snapshots/sender.rs`.
+    /// The leader's end; see `engine/server/node/src/shard/snapshots/sender.rs`.
     fn leader_acts(&mut self, at: usize, connection: &mut Connection) -> Verdict {
         if !self.is_wanted(at) {
             return Verdict::Ends;

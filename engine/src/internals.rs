@@ -3,11 +3,11 @@
 
 pub use ringlite_log::shard_directory;
 pub use ringlite_node::startup::settings;
-pub use ringlite_session::BorrowedTransaction;
+pub use ringlite_router::BorrowedTransaction;
 pub use ringlite_users::hash_password;
 
 pub mod machine {
-    pub use ringlite_session::machine::*;
+    pub use ringlite_router::machine::*;
 }
 
 pub mod sql {
@@ -82,7 +82,7 @@ pub fn configuration(bytes: &[u8]) {
 /// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
 #[cfg(feature = "fuzzing")]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
-    ringlite_api::assert_as_sqlite(connection, sql);
+    ringlite_embedded::assert_as_sqlite(connection, sql);
     // What else its text tells has to be true as well.
-    ringlite_api::assert_kind_as_sqlite(connection, sql);
+    ringlite_embedded::assert_kind_as_sqlite(connection, sql);
 }

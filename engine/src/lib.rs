@@ -44,27 +44,27 @@
 #[doc(hidden)]
 pub mod internals;
 
-pub use ringlite_api::{
+pub use ringlite_changes::{
+    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
+};
+pub use ringlite_embedded::{
     AsyncClient, ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder,
     OpenTransaction, Params, Prepared, Row, RowStream, Rows, Statements, ToValue, Tx, from_sql,
     params,
 };
-pub use ringlite_changes::{
-    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
-};
-pub use ringlite_client::{Client, ClientError, ClientOptions};
 pub use ringlite_log::StorageError;
 pub use ringlite_node::startup::NodeError;
 pub use ringlite_os::tls::{TlsError, TlsFiles};
 pub use ringlite_protocol::backup_head::BackupHead;
 pub use ringlite_protocol::position::Position;
 pub use ringlite_protocol::read_level::ReadLevel;
-pub use ringlite_session::{ChangeStart, InterruptHandle};
+pub use ringlite_router::{ChangeStart, InterruptHandle};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
 pub use ringlite_types::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Column, ColumnKind, Error, ErrorKind,
     Result, RowBatch, ShardPlace, Value, shard_of,
 };
+pub use ringlite_wire::{Client, ClientError, ClientOptions};
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 
@@ -80,7 +80,7 @@ pub mod cli {
 
 /// The arguments and results of the blocking [`Client`].
 pub mod client {
-    pub use ringlite_client::{
+    pub use ringlite_wire::{
         DatabaseDigest, Executed, Leader, PreparedStatement, SourceFile, TriedAddress,
     };
 }

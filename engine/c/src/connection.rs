@@ -6,8 +6,8 @@ use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite::{ReadLevel, Value as Stored};
-use ringlite_api::StatementText;
 use ringlite_bindings::{Error, Interrupter, Losses, OfProcess, Result, Waiting};
+use ringlite_embedded::StatementText;
 
 use crate::boundary::{self, call, items, make, non_null, text};
 use crate::node::Node;

@@ -5,8 +5,8 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use ringlite::Value as Stored;
-use ringlite_api::{StatementKind, StatementText};
 use ringlite_bindings::{Error, Result};
+use ringlite_embedded::{StatementKind, StatementText};
 
 use crate::boundary::{call, free, make, non_null, text};
 use crate::connection::{Changes, Connection, Session};

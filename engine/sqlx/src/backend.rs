@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ringlite_api::Database;
-use ringlite_session::ExclusiveSession;
+use ringlite_embedded::Database;
+use ringlite_router::ExclusiveSession;
 use ringlite_types::SessionOptions;
 use ringlite_types::pragmas::Settings;
 use rusqlite::ffi;

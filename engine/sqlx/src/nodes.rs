@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 
-use ringlite_api::Node;
+use ringlite_embedded::Node;
 use sqlx_core::Error;
 
 struct Entry {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_lock::OnceCell;
 use log::LevelFilter;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use ringlite_api::Database;
+use ringlite_embedded::Database;
 use ringlite_types::Work;
 use sqlx_core::connection::{ConnectOptions, LogSettings};
 use sqlx_core::{Error, Url};

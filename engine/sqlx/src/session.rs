@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use ringlite_session::machine::transaction_aborted;
+use ringlite_router::machine::transaction_aborted;
 use ringlite_types::{Reply, Work};
 use rusqlite::ffi;
 use sqlx_core::Error;

@@ -6,7 +6,7 @@ use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use ringlite_api::{Database, Node};
+use ringlite_embedded::{Database, Node};
 use sqlx_core::Error;
 use tempfile::TempDir;
 

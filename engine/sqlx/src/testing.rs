@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use ringlite_client::{Client, ClientError};
-use ringlite_session::Target;
+use ringlite_router::Target;
+use ringlite_wire::{Client, ClientError};
 use sqlx_core::Error;
 use sqlx_core::connection::ConnectOptions as _;
 use sqlx_core::migrate::MigrateDatabase;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use ringlite_object_store::{Location, Store};
 use ringlite_os::whole_file::WholeFile;
-use ringlite_store::{Location, Store};
 
 use crate::chain::Chain;
 use crate::error::{Damage, Error, Result};

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use ringlite_log::predecessors;
 use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings};
+use ringlite_object_store::{Location, Store};
 use ringlite_os::duration_units::minutes_warning;
 use ringlite_os::whole_file::WholeFile;
-use ringlite_session::Router;
-use ringlite_store::{Location, Store};
+use ringlite_router::Router;
 use ringlite_users::USERS_DATABASE;
 
 use crate::archive::Archive;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use ringlite_store::{Store, StoreError};
+use ringlite_object_store::{Store, StoreError};
 use ringlite_vfs::PageNumber;
 
 use crate::error::{Damage, Error, Result};

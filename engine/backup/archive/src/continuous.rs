@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings, RunningNode};
-use ringlite_store::{Location, Store};
+use ringlite_object_store::{Location, Store};
 
 use self::context::{Context, ShardBackup};
 pub use self::destination::has_had_destination;

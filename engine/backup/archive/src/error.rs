@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::{fmt, io};
 
-use ringlite_store::StoreError;
+use ringlite_object_store::StoreError;
 use ringlite_vfs::VfsError;
 
 use crate::moment::{At, Moment};

@@ -27,7 +27,7 @@ mod retention_setting;
 mod verification;
 
 use ringlite_node::startup::{NodeError, NodeSettings, RunningNode};
-pub use ringlite_store::{Location, generate_key};
+pub use ringlite_object_store::{Location, generate_key};
 
 pub use self::archive::{Archive, Range, Restored};
 pub use self::continuous::has_had_destination;
@@ -59,5 +59,5 @@ pub fn fuzz(bytes: &[u8]) {
     drop(manifest::Manifest::decode(bytes));
     drop(At::parse(&text));
     let _ = layout::FileName::parse(&text);
-    ringlite_store::fuzz(bytes);
+    ringlite_object_store::fuzz(bytes);
 }

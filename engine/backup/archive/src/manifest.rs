@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ringlite_store::{Store, Version};
+use ringlite_object_store::{Store, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Clock;

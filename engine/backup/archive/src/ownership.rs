@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use ringlite_store::{Location, Store, StoreError};
+use ringlite_object_store::{Location, Store, StoreError};
 
 use crate::error::{Error, Result};
 use crate::layout;

@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use ringlite_store::StoreError;
+use ringlite_object_store::StoreError;
 
 use crate::archive::Archive;
 use crate::chain::Chain;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ringlite::internals::BorrowedTransaction;
 use ringlite::{Database, Position, ReadLevel, Result, RowBatch, Value};
-use ringlite_session::{Mode, NetworkSession, RESULT_BYTES_MAX, Shortcut};
+use ringlite_router::{Mode, NetworkSession, RESULT_BYTES_MAX, Shortcut};
 use ringlite_types::{Reply, RowLimit, SessionOptions, Source, Work};
 
 use crate::{Node, Waiting};

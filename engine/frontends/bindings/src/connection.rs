@@ -11,8 +11,8 @@ use std::time::Duration;
 use ringlite::internals::BorrowedTransaction;
 use ringlite::rusqlite::ffi;
 use ringlite::{Position, ReadLevel, Rows, Value};
-use ringlite_api::{StatementKind, StatementText};
-use ringlite_session::NetworkSession;
+use ringlite_embedded::{StatementKind, StatementText};
+use ringlite_router::NetworkSession;
 use ringlite_syntax::statement_text::{first_keyword, may_leave_transaction_open};
 use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::{Executed, SessionOptions, Work};
@@ -110,7 +110,7 @@ impl Connection {
         options: Vec<(String, String)>,
     ) -> Result<Self> {
         let target =
-            ringlite_session::Target::new(addresses, name, options).map_err(Error::misuse)?;
+            ringlite_router::Target::new(addresses, name, options).map_err(Error::misuse)?;
         let session = NetworkSession::connect(target)?;
         Ok(Self::new(Backend::Network(session.into())))
     }

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
 use std::path::{Path, PathBuf};
 
-use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
 use ringlite_protocol::backup_head::BackupHead;
+use ringlite_wire::{Client, ClientError, ClientOptions, SourceFile};
 use tempfile::TempPath;
 
 use super::output::report;

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientError, ClientOptions, DatabaseDigest};
 use ringlite_protocol::DatabaseEntry;
+use ringlite_wire::{Client, ClientError, ClientOptions, DatabaseDigest};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use rustix::io::Errno;

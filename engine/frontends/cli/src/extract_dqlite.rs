@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use ringlite_client::SourceFile;
 use ringlite_dqlite_files::Database;
 use ringlite_os::whole_file::WholeFile;
+use ringlite_wire::SourceFile;
 
 use super::tell;
 

@@ -17,7 +17,7 @@ pub(crate) struct InitArgs {
 }
 
 pub(crate) fn run(args: &InitArgs) -> Result<(), FatalError> {
-    ringlite_api::Node::init(&args.directory)?;
+    ringlite_embedded::Node::init(&args.directory)?;
     let directory = args.directory.display();
     tell(format_args!(
         "the next node in {directory} starts a new cluster"

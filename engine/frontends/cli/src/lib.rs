@@ -44,10 +44,10 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
 use ringlite_node::startup::settings::{reject_key, reject_unknown_variables};
 use ringlite_os::printable::escape_except;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 const FIRST_STEPS: &str = "Getting started:
   ringlite serve

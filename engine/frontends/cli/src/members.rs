@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_protocol::{Role, ServerEntry};
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::Nodes;
 use super::cluster::ClusterError;

@@ -2,8 +2,8 @@
 
 use ringlite_changes::TABLE;
 use ringlite_changes::configuration::Configuration;
-use ringlite_client::{ClientError, SourceFile};
 use ringlite_types::Value;
+use ringlite_wire::{ClientError, SourceFile};
 use tempfile::TempPath;
 
 use super::Nodes;

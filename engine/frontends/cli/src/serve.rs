@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use ringlite_api::NodeBuilder;
+use ringlite_embedded::NodeBuilder;
 use ringlite_log::set_aside;
 use ringlite_node::startup::settings::{CONFIG_VARIABLE, DATA_DEFAULT, reject_unknown_variables};
 use ringlite_node::startup::{NodeError, NodeSettings};

@@ -4,12 +4,12 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_os::printable::shorten;
 use ringlite_protocol::status::{
     BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
 use ringlite_types::statistics::{RunningStatement, StatementTotal};
+use ringlite_wire::{Client, ClientError, ClientOptions};
 use serde_json::{Value, json};
 
 use super::output::{Format, print_json, print_table};

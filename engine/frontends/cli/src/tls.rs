@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
 use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::options::Options;
 use super::{FatalError, secrets};

@@ -10,13 +10,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use ringlite_api::{Database, Node, Statements as _};
-use ringlite_client::{Client, ClientError};
+use ringlite_embedded::{Database, Node, Statements as _};
 use ringlite_os::small_file::read_text;
 use ringlite_types::{Error, SessionOptions, Value};
 use ringlite_users::{
     ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,
 };
+use ringlite_wire::{Client, ClientError};
 
 use super::output::{Format, write_failure};
 use super::results::{ResultPrinter, Style};

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use ringlite_node::startup::settings::WebhookSettings;
-use ringlite_session::{Router, ShardClient, WatchedDatabase};
+use ringlite_router::{Router, ShardClient, WatchedDatabase};
 use ringlite_sql::memory::reading_committed;
 
 use self::delivery::{Delivery, History};

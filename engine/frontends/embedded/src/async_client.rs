@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use futures_lite::Stream;
 use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
-use ringlite_session::ExclusiveSession;
+use ringlite_router::ExclusiveSession;
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{Error, Executed, Reply, Result, RowLimit, Source, Work};
 use serde::de::DeserializeOwned;

@@ -10,7 +10,7 @@ use futures_lite::stream::{self, Boxed, Stream, StreamExt as _};
 use ringlite_changes::{ChangeBatch, ChangeCursor};
 use ringlite_os::deadline;
 use ringlite_protocol::position::Position;
-use ringlite_session::{ChangeReader, ChangeStart, Polled, on_worker, poll_until};
+use ringlite_router::{ChangeReader, ChangeStart, Polled, on_worker, poll_until};
 use ringlite_types::{Error, Result};
 
 use crate::database::Database;

@@ -8,7 +8,7 @@ use futures_lite::future::block_on;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_session::{InterruptHandle, Mode, Session};
+use ringlite_router::{InterruptHandle, Mode, NodeSession};
 use ringlite_types::{Executed, Reply, Result, Work};
 
 use crate::on_thread::on_thread;
@@ -53,11 +53,11 @@ use crate::rows::Rows;
 /// objects or had run `ATTACH`, calls fail until [`Database::reset_session`].
 #[derive(Clone)]
 pub struct Database {
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<NodeSession>,
 }
 
 impl Database {
-    pub(crate) fn new(session: Session) -> Self {
+    pub(crate) fn new(session: NodeSession) -> Self {
         let session = Arc::new(session);
         Self { session }
     }
@@ -209,7 +209,7 @@ impl Database {
 
     /// Its session, for Ringlite's own front ends. Not a stable API.
     #[doc(hidden)]
-    pub fn session(&self) -> &Arc<Session> {
+    pub fn session(&self) -> &Arc<NodeSession> {
         &self.session
     }
 
@@ -236,8 +236,8 @@ impl Database {
 }
 
 #[doc(hidden)]
-impl From<Session> for Database {
-    fn from(session: Session) -> Self {
+impl From<NodeSession> for Database {
+    fn from(session: NodeSession) -> Self {
         Self::new(session)
     }
 }

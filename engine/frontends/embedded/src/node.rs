@@ -15,7 +15,7 @@ use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
 use ringlite_protocol::DatabaseEntry;
 use ringlite_replica::Status;
-use ringlite_session::Router;
+use ringlite_router::Router;
 #[cfg(doc)]
 use ringlite_types::Error;
 use ringlite_types::statistics::StageTimes;

@@ -1,7 +1,7 @@
 //! A transaction that spans several calls and awaits.
 
 use futures_lite::future::block_on;
-use ringlite_session::{Connection, InterruptHandle, Mode, Transaction};
+use ringlite_router::{Connection, InterruptHandle, Mode, Transaction};
 use ringlite_types::{Executed, Reply, Result, Work};
 use serde::de::DeserializeOwned;
 

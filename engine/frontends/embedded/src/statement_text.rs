@@ -10,7 +10,7 @@ use super::params::placeholders::names;
 /// arbitrary SQL and must choose how to run it.
 ///
 /// ```
-/// use ringlite_api::{StatementKind, StatementText};
+/// use ringlite_embedded::{StatementKind, StatementText};
 ///
 /// let text = StatementText::new("WITH old AS (SELECT :id) DELETE FROM t WHERE id IN old")?;
 /// assert_eq!(text.kind(), StatementKind::Change);
@@ -141,7 +141,7 @@ fn verb(sql: &str) -> Option<&str> {
 #[cfg_attr(not(feature = "fuzzing"), allow(unreachable_pub))]
 pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // Recording settings must not panic on any input.
-    let mut settings = ringlite_session::RecordedSettings::default();
+    let mut settings = ringlite_router::RecordedSettings::default();
     settings.note_success(sql, false);
     settings.note_failure(sql, true);
     let (Ok(text), false) = (StatementText::new(sql), sql.contains('\0')) else {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use futures_lite::future::block_on;
-use ringlite_session::{Connection, Mode};
+use ringlite_router::{Connection, Mode};
 use ringlite_sql::direct::{Direct, DirectRows};
 use ringlite_sql::{ExpectedParameters, managed_transaction_error};
 use ringlite_syntax::statement_text::ends_transaction;

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderValue};
-use ringlite_session::BackupStream;
+use ringlite_router::BackupStream;
 use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_client::{Client, ClientError};
 use ringlite_protocol::Principal;
 use ringlite_protocol::status::{MemberStatus, NodeStatus};
 use ringlite_replica::request::{Admin, Request};
 use ringlite_runtime::executor;
 use ringlite_types::Result;
 use ringlite_users::{ANYBODY, Permissions};
+use ringlite_wire::{Client, ClientError};
 use serde_json::{Value, json};
 
 use super::operations::{at_leader, authorize, bad_request, leading_shard, respond};

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use ringlite_session::{ShardClient, WriteId};
+use ringlite_router::{ShardClient, WriteId};
 use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 use rusqlite::ffi;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringlite_protocol::position::Position;
-use ringlite_session::BatchLevel;
+use ringlite_router::BatchLevel;
 use ringlite_types::{BatchUse, Nanoseconds};
 
 /// The query parameters of a request. A flag is set if it is present, regardless of its value.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use hyper::StatusCode;
 use hyper::header::{HeaderName, HeaderValue};
 use ringlite_protocol::position::Position;
-use ringlite_session::ShardClient;
+use ringlite_router::ShardClient;
 
 use super::responses::Response;
 

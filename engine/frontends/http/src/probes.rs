@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_protocol::status::NodeStatus;
 use ringlite_runtime::executor;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::Http;
 

@@ -1,6 +1,6 @@
 //! Relays a whole request to the leader, and streams the response back.
 //!
-//! This is the transport of a [`Route`](ringlite_session::Route). The leader parses the request
+//! This is the transport of a [`Route`](ringlite_router::Route). The leader parses the request
 //! itself, so a follower buffers no large result, and a Hrana baton is valid at every node.
 
 mod attempts;
@@ -23,8 +23,8 @@ use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use ringlite_protocol::Principal;
+use ringlite_router::{Attempted, Failure, ShardClient};
 use ringlite_runtime::executor;
-use ringlite_session::{Attempted, Failure, ShardClient};
 use ringlite_types::{Error, WriteTag};
 
 use super::responses::{Body, Response};

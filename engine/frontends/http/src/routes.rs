@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
-use ringlite_session::ShardClient;
+use ringlite_router::ShardClient;
 use ringlite_types::BatchUse;
 use serde_json::{Value, json};
 

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
 use ringlite_os::transport::Transport;
 use ringlite_raft::NodeId;
@@ -13,6 +12,7 @@ use ringlite_raft::formation::discovery::{
 };
 use ringlite_runtime::executor;
 use ringlite_types::check_address;
+use ringlite_wire::ClientError;
 
 use super::handshake::{Hello, Purpose, Verdict};
 use super::joining::{self, Introduction};

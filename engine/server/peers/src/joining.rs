@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_entries::ClusterSettings;
 use ringlite_log::{Identity, KnownMember};
 use ringlite_os::transport::Transport;
@@ -15,6 +14,7 @@ use ringlite_raft::NodeId;
 use ringlite_replica::request::MemberRequest;
 use ringlite_runtime::executor;
 use ringlite_types::SHARDS_MAX;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::old_cluster;
 

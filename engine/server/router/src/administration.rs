@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
 use ringlite_replica::RESTORE_CHUNK_BYTES_MAX;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_types::{Error, Result, SessionOptions};
+use ringlite_wire::{Client, ClientError, ClientOptions, SourceFile};
 use rusqlite::ffi;
 
 use crate::WatchedDatabase;

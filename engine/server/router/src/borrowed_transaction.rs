@@ -10,17 +10,17 @@ use ringlite_types::{Error, Executed, Result, TransactionState, Value};
 
 use crate::local_session::PendingReply;
 use crate::machine::{ClientMachine, Destination};
-use crate::session::Session;
+use crate::session::NodeSession;
 
 /// The session's SQLite connection. Its other requests wait until [`BorrowedTransaction::finish`].
 /// Dropping it rolls the transaction back.
 pub struct BorrowedTransaction {
     connection: BorrowedConnection,
     reply: PendingReply,
-    session: Arc<Session>,
+    session: Arc<NodeSession>,
 }
 
-impl Session {
+impl NodeSession {
     /// Borrows the connection of the open transaction, if that is on this node.
     ///
     /// The transaction must have written. Its snapshot has then passed the gate, so the results of

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_client::{Client, ClientError};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{CODE_STATE_LOST, Error, Reply, Work, WriteIds};
+use ringlite_wire::{Client, ClientError};
 
 use crate::calls::{Calls, Outgoing, Transport};
 use crate::machine::{
@@ -77,7 +77,7 @@ impl ClientSession {
         self.calls.in_transaction(|| self.wire.in_transaction())
     }
 
-    /// See [`Session::reset`](crate::Session::reset).
+    /// See [`NodeSession::reset`](crate::NodeSession::reset).
     pub fn reset(&mut self, client: &mut Client) {
         self.calls.reset(|| client.disconnect());
         self.wire = WireSession::default();

@@ -20,7 +20,7 @@ use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use crate::read_transaction::ReadTransaction;
 use crate::reads::Need;
 use crate::route::Route;
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::transaction::Transaction;
 use crate::workers::{self, Mode};
 use crate::write_queue::WritePermit;
@@ -64,11 +64,11 @@ fn unless_cancelled<T, Stop: FnOnce() + Send + 'static>(
     }
 }
 
-impl Session {
+impl NodeSession {
     /// Runs `work` in a write transaction, and commits if it succeeds.
     ///
     /// # Errors
-    /// Those of `work` and of [`Session::run`].
+    /// Those of `work` and of [`NodeSession::run`].
     pub fn write<T, E: From<Error>>(
         &self,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
@@ -89,11 +89,11 @@ impl Session {
         })
     }
 
-    /// [`Session::write`] that runs `work` on one of the node's threads. Dropping the future rolls
+    /// [`NodeSession::write`] that runs `work` on one of the node's threads. Dropping the future rolls
     /// the transaction back, unless `work` has returned.
     ///
     /// # Errors
-    /// See [`Session::write`].
+    /// See [`NodeSession::write`].
     pub async fn write_async<T: Send + 'static, E: From<Error> + Send + 'static>(
         self: &Arc<Self>,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
@@ -166,7 +166,7 @@ impl Session {
     /// Runs `work` in a read-only transaction.
     ///
     /// # Errors
-    /// Those of `work` and of [`Session::query`].
+    /// Those of `work` and of [`NodeSession::query`].
     pub fn read<T, E: From<Error>>(
         &self,
         level: ReadLevel,
@@ -179,11 +179,11 @@ impl Session {
         })
     }
 
-    /// [`Session::read`] that runs `work` on one of the node's threads. Dropping the future cancels
+    /// [`NodeSession::read`] that runs `work` on one of the node's threads. Dropping the future cancels
     /// it.
     ///
     /// # Errors
-    /// See [`Session::read`].
+    /// See [`NodeSession::read`].
     pub async fn read_async<T: Send + 'static, E: From<Error> + Send + 'static>(
         self: &Arc<Self>,
         level: ReadLevel,

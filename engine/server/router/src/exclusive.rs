@@ -10,7 +10,7 @@ use ringlite_types::{Reply, Result, SessionOptions, Work};
 use crate::calls::Calls;
 use crate::linked_client::LinkedClient;
 use crate::machine::{AfterLoss, ClientMachine, TransactionStatus};
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::session::transport::ViaNode;
 use crate::workers::Mode;
 
@@ -18,14 +18,14 @@ use crate::workers::Mode;
 pub struct ExclusiveSession(Inner);
 
 enum Inner {
-    Embedded(Box<Session>),
+    Embedded(Box<NodeSession>),
     Remote(Box<LinkedClient>),
 }
 
 impl ExclusiveSession {
     /// A new session with the databases and PRAGMAs of `session`. As over the network, a plain
     /// `BEGIN` does not fail because of later writers.
-    pub fn embedded(session: &Session) -> Self {
+    pub fn embedded(session: &NodeSession) -> Self {
         let session = session.fork_with(|options| options.repeats_reads = true);
         Self(Inner::Embedded(session.into()))
     }
@@ -75,7 +75,7 @@ impl ExclusiveSession {
         self.calls().has_private_state()
     }
 
-    /// See [`Session::reset`].
+    /// See [`NodeSession::reset`].
     pub fn reset(&self) {
         match &self.0 {
             Inner::Embedded(session) => session.reset(),

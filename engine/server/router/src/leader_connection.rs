@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::shard::readers::Readers;
 use ringlite_os::transport::Transport;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use crate::machine::{Attempted, Failure};
 

@@ -8,7 +8,7 @@
 //! | [`Router`] | the entry point of a node: finds a database's shard |
 //! | [`machine`] | all decisions about a session's calls, without IO |
 //! | [`Route`] | the way to the leader, for a request without a session |
-//! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
+//! | [`NodeSession`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
@@ -70,7 +70,7 @@ pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;
 pub use route::{Route, Step};
 pub use router::Router;
-pub use session::{InterruptHandle, Session};
+pub use session::{InterruptHandle, NodeSession};
 pub use shard_client::{BackupStream, ShardClient};
 pub use shortcut::Shortcut;
 pub use transaction::Transaction;

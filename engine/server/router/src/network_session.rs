@@ -72,7 +72,7 @@ impl NetworkSession {
         Self { calls, transport }
     }
 
-    /// See [`Session::successor`](crate::Session::successor).
+    /// See [`NodeSession::successor`](crate::NodeSession::successor).
     #[must_use]
     pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
         let next = Self::new(self.transport.fork_with(adjust), self.calls.settings());
@@ -80,7 +80,7 @@ impl NetworkSession {
         next
     }
 
-    /// See [`Session::reset`](crate::Session::reset).
+    /// See [`NodeSession::reset`](crate::NodeSession::reset).
     pub fn reset(&mut self) {
         self.calls.reset(|| drop(self.transport.disconnect()));
     }
@@ -114,7 +114,7 @@ impl NetworkSession {
         (self.calls).in_transaction(|| self.transport.in_transaction())
     }
 
-    /// See [`Session::fail_after_loss`](crate::Session::fail_after_loss).
+    /// See [`NodeSession::fail_after_loss`](crate::NodeSession::fail_after_loss).
     pub fn fail_after_loss(&self, is_lost: bool) {
         self.calls.fail_until_end(is_lost);
     }

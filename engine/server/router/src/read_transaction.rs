@@ -12,7 +12,7 @@ use ringlite_os::lock;
 use ringlite_sql::direct::only_reads;
 use ringlite_types::{Error, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::transaction::Transaction;
 use crate::workers::Mode;
 
@@ -44,7 +44,7 @@ impl ReadTransaction {
         }
     }
 
-    pub(crate) fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &NodeSession {
         self.transaction.session()
     }
 

@@ -14,7 +14,7 @@ use ringlite_types::{LogIndex, Reply, Result, RowBatch, RowLimit, Source, Value,
 
 use crate::closures::Connection;
 use crate::machine::TransactionStatus;
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::shortcut::Shortcut;
 use crate::workers::Mode;
 
@@ -31,7 +31,7 @@ pub(crate) enum Need {
     Current(Option<LogIndex>),
 }
 
-impl Session {
+impl NodeSession {
     /// A position that includes every write that this node has acknowledged in the database.
     pub fn position(&self) -> Position {
         self.shard().positions().newest()
@@ -40,7 +40,7 @@ impl Session {
     /// Runs one statement and returns its rows. A read runs on the calling thread if it can.
     ///
     /// # Errors
-    /// Those of [`Session::run`]. At a weaker level, also if this node's copy does not meet it.
+    /// Those of [`NodeSession::run`]. At a weaker level, also if this node's copy does not meet it.
     pub fn query(&self, level: ReadLevel, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
         match self.query_on_this_thread(level, sql, &parameters) {
             Shortcut::Taken(rows) => rows,
@@ -48,7 +48,7 @@ impl Session {
         }
     }
 
-    /// [`Session::query`] on the calling thread, unless the session has to run it.
+    /// [`NodeSession::query`] on the calling thread, unless the session has to run it.
     pub fn query_on_this_thread(
         &self,
         level: ReadLevel,
@@ -62,10 +62,10 @@ impl Session {
         })
     }
 
-    /// [`Session::query`] that does not block the calling thread.
+    /// [`NodeSession::query`] that does not block the calling thread.
     ///
     /// # Errors
-    /// See [`Session::query`].
+    /// See [`NodeSession::query`].
     pub async fn query_async(
         self: &Arc<Self>,
         level: ReadLevel,

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use ringlite_client::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions};
 use ringlite_os::lock;
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
@@ -10,6 +9,7 @@ use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_types::TransactionState;
 use ringlite_types::pragmas::Settings;
+use ringlite_wire::link::{Forwarded, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions};
 
 use crate::calls::Outgoing;
 use crate::linked_client::LeaderFinder;

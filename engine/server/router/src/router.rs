@@ -4,19 +4,19 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures_lite::future::block_on;
-use ringlite_client::{Client, ClientError};
 use ringlite_node::startup::NodeHandle;
 use ringlite_os::whole_file::WholeFile;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_types::{Error, Result, SessionOptions, shard_of};
 use ringlite_vfs::PageSize;
+use ringlite_wire::{Client, ClientError};
 use rusqlite::ffi;
 
 use crate::local_session::LocalSession;
 use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use crate::route::{Route, Step};
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::shard_client::ShardClient;
 use crate::wire_session::has_not_run;
 
@@ -85,17 +85,17 @@ impl Router {
     ///
     /// # Errors
     /// This node has no copy of the database, and no leader is found in time.
-    pub fn connect(&self, database: &str) -> Result<Session> {
+    pub fn connect(&self, database: &str) -> Result<NodeSession> {
         let shard = self.wait_for_shard(database)?;
-        block_on(Session::connect(shard, database))
+        block_on(NodeSession::connect(shard, database))
     }
 
     /// A session that opens its database at its first request, and does not create it.
     ///
     /// # Errors
     /// The node's cluster does not form in time.
-    pub fn session(&self, database: &str) -> Result<Session> {
-        Ok(Session::lazy(self.wait_for_shard(database)?, database))
+    pub fn session(&self, database: &str) -> Result<NodeSession> {
+        Ok(NodeSession::lazy(self.wait_for_shard(database)?, database))
     }
 
     /// Creates a database.
@@ -147,7 +147,7 @@ impl Router {
     }
 }
 
-impl Session {
+impl NodeSession {
     /// Writes a backup of all that is committed to `path`.
     ///
     /// # Errors

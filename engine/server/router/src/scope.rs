@@ -52,7 +52,7 @@ impl Scope {
     }
 }
 
-/// The SQL text of work that a [`Session`](crate::Session) runs.
+/// The SQL text of work that a [`NodeSession`](crate::NodeSession) runs.
 pub(crate) fn sql_of(work: &Work) -> &str {
     match work {
         Work::Execute(Source::Text { sql, .. })

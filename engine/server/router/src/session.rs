@@ -28,7 +28,7 @@ use crate::write_queue::WriteQueue;
 const FORWARDED_WRITERS_MAX: usize = 4;
 
 /// A session on one database. Any number of threads may use it concurrently.
-pub struct Session {
+pub struct NodeSession {
     pub(crate) scope: Arc<Scope>,
     pub(crate) local: Arc<LocalSession>,
     pub(crate) remote: Arc<RemoteSession>,
@@ -86,7 +86,7 @@ impl fmt::Debug for InterruptHandle {
     }
 }
 
-impl Session {
+impl NodeSession {
     /// A session that opens its database at its first request.
     pub(crate) fn new(shard: &Arc<ShardClient>, scope: Scope, settings: Settings) -> Self {
         let after_loss = match scope.options.is_transaction {
@@ -174,7 +174,7 @@ impl Session {
         self.derive(options, self.calls.settings(), &[])
     }
 
-    /// Like [`Session::fork_with`], for a session that takes this one's place. It gets the counts,
+    /// Like [`NodeSession::fork_with`], for a session that takes this one's place. It gets the counts,
     /// and fails until a reset if this one has private state.
     #[must_use]
     pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
@@ -317,7 +317,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for NodeSession {
     fn drop(&mut self) {
         self.remote.close();
     }

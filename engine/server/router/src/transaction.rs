@@ -15,7 +15,7 @@ use crate::local_session::PendingReply;
 use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId};
 use crate::route::Route;
 use crate::scope::Scope;
-use crate::session::Session;
+use crate::session::NodeSession;
 use crate::shortcut::Shortcut;
 use crate::workers::Mode;
 
@@ -27,7 +27,7 @@ pub struct Transaction {
     /// The SQLite connection, while statements run on the caller's thread. It is returned before
     /// the session closes.
     borrowed: Mutex<Option<(BorrowedConnection, PendingReply)>>,
-    session: Session,
+    session: NodeSession,
     /// Whether a leader change has rolled it back.
     is_lost: AtomicBool,
 }
@@ -44,11 +44,11 @@ fn execute(sql: &str) -> Work {
     Work::execute(sql, Vec::new())
 }
 
-impl Session {
+impl NodeSession {
     /// Waits for the write lock and starts a transaction, with `others` attached.
     ///
     /// # Errors
-    /// Those of [`Session::run`].
+    /// Those of [`NodeSession::run`].
     pub async fn begin(&self, others: &[&str], mode: Mode) -> Result<Transaction> {
         self.check_private_state()?;
         let settings = self.calls.settings_for_transaction();
@@ -145,7 +145,7 @@ impl Transaction {
     }
 
     /// The session in which it runs.
-    pub fn session(&self) -> &Session {
+    pub fn session(&self) -> &NodeSession {
         &self.session
     }
 
@@ -171,7 +171,7 @@ impl Transaction {
     /// Commits, and finds out the outcome if the leader fails meanwhile.
     ///
     /// # Errors
-    /// Those of [`Session::run`].
+    /// Those of [`NodeSession::run`].
     pub async fn commit(self, mode: Mode) -> Result<()> {
         let (session, commit) = (&self.session, execute("COMMIT"));
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);

@@ -5,11 +5,11 @@ mod tests;
 
 use std::sync::Arc;
 
-use ringlite_client::interrupter::Interrupter;
-use ringlite_client::{Client, ClientError, QueryEnd};
 use ringlite_protocol::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
 use ringlite_syntax::statement_text::{may_change_transaction, may_return_written};
 use ringlite_types::{Error, Reply, Result, RowLimit, TransactionState, Work, WriteTag};
+use ringlite_wire::interrupter::Interrupter;
+use ringlite_wire::{Client, ClientError, QueryEnd};
 
 use crate::machine::Delivery;
 use crate::scope::sql_of;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ringlite_store::testing::Fault;
+use ringlite_object_store::testing::Fault;
 
 use super::{Injection, disks};
 use crate::small_disk::SmallDisk;

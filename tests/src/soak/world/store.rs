@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
-use ringlite_store::testing::{FaultProxy, Minio};
+use ringlite_object_store::testing::{FaultProxy, Minio};
 
 use super::{TIMEOUT, create_directory};
 use crate::process;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use ringlite::{ClientError, ClientOptions};
-use ringlite_store::testing::{Fault, FaultProxy, Minio};
+use ringlite_object_store::testing::{Fault, FaultProxy, Minio};
 use rustix::process::Signal;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Litestream restores unencrypted backups.
 
-use ringlite_store::testing::Minio;
+use ringlite_object_store::testing::Minio;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Restored, recovered, unrelated and outdated clusters at one destination.
 
-use ringlite_store::testing::Minio;
+use ringlite_object_store::testing::Minio;
 use ringlite_tests::certificates;
 
 use rustix::process::Signal;

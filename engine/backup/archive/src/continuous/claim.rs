@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use ringlite_log::{predecessors, stored_branch};
 use ringlite_node::shard::commands::{ShardCommand, query};
+use ringlite_object_store::{StoreError, Version};
 use ringlite_os::whole_file::WholeFile;
 use ringlite_raft::Role;
 use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
-use ringlite_store::{StoreError, Version};
 use ringlite_types::{LogIndex, MemberRole};
 
 use super::context::{PIN_TIME_MAX, Progress, ShardBackup};

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use ringlite_store::StoreError;
+use ringlite_object_store::StoreError;
 use ringlite_vfs::PageNumber;
 
 use crate::chain::{Chain, OpenFile};

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use futures_lite::future::block_on;
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::BackupSettings;
+use ringlite_object_store::{Store, StoreError, Version};
 use ringlite_os::lock;
 use ringlite_protocol::status::BackupStatus;
 use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
-use ringlite_store::{Store, StoreError, Version};
 
 use super::stopwatch::Stopwatch;
 use crate::error::{Error, Result};

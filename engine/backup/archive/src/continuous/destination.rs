@@ -5,8 +5,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ringlite_object_store::Store;
 use ringlite_os::whole_file::WholeFile;
-use ringlite_store::Store;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringlite_store::testing::Minio;
-use ringlite_store::{Object, Store, StoreError, generate_key};
+use ringlite_object_store::testing::Minio;
+use ringlite_object_store::{Object, Store, StoreError, generate_key};
 
 use crate::{assert_fails, content, create, keys, open, read};
 

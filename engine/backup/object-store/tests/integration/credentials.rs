@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
-use ringlite_store::testing::open_with_variables;
+use ringlite_object_store::testing::open_with_variables;
 
 use crate::assert_fails;
 use crate::mock::{Mock, Request, Response, error, ok};

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read as _};
 use std::path::Path;
 use std::process::Command;
 
-use ringlite_store::{Store, generate_key};
+use ringlite_object_store::{Store, generate_key};
 
 use crate::{assert_fails, content, create, open, read};
 

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind, Read as _};
 use std::thread;
 use std::time::SystemTime;
 
-use ringlite_store::testing::{Fault, FaultProxy, Minio};
-use ringlite_store::{Store, generate_key};
+use ringlite_object_store::testing::{Fault, FaultProxy, Minio};
+use ringlite_object_store::{Store, generate_key};
 
 use crate::{PART_BYTES, assert_fails, content, create, keys, open, read};
 

@@ -14,7 +14,7 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::SystemTime;
 
-use ringlite_store::{Store, StoreError};
+use ringlite_object_store::{Store, StoreError};
 
 /// The size above which an upload has parts.
 const PART_BYTES: usize = 16 << 20;

@@ -6,8 +6,8 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use ringlite_store::Store;
-use ringlite_store::testing::open_with_variables;
+use ringlite_object_store::Store;
+use ringlite_object_store::testing::open_with_variables;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 pub(crate) const KEYS: [(&str, &str); 2] = [

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::{fs, thread};
 
-use ringlite_store::testing::open_with_variables;
+use ringlite_object_store::testing::open_with_variables;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use tempfile::NamedTempFile;

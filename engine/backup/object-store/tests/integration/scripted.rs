@@ -1,7 +1,7 @@
 //! Responses that MinIO does not produce, from a server that follows a script.
 
-use ringlite_store::Store;
-use ringlite_store::testing::open_with_variables;
+use ringlite_object_store::Store;
+use ringlite_object_store::testing::open_with_variables;
 
 use crate::mock::{KEYS, Mock};
 use crate::{PART_BYTES, assert_fails, create, keys};

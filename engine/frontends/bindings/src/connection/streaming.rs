@@ -1,7 +1,7 @@
 //! Queries whose rows are fetched in batches, so that their size is not limited.
 
 use ringlite::{RowBatch, Value};
-use ringlite_api::StatementText;
+use ringlite_embedded::StatementText;
 use ringlite_types::{Reply, RowLimit, Source, Work};
 
 use super::{Connection, check_count};

@@ -4,9 +4,9 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::local_cluster::LocalCluster;
 use ringlite_os::lock;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::{DATABASE, DemoError, START_TIMEOUT};
 

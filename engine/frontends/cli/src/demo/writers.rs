@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_types::Value;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 /// A row of the demo: which client wrote it, and which of its rows it is.
 pub(super) type RowKey = (i64, i64);

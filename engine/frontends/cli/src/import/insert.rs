@@ -1,8 +1,8 @@
 //! Inserts imported rows with multi-row statements.
 
-use ringlite_client::PreparedStatement;
 use ringlite_syntax::literal::quoted;
 use ringlite_types::Value;
+use ringlite_wire::PreparedStatement;
 
 use super::options::Options;
 use super::source::Source;

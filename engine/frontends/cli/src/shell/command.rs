@@ -7,9 +7,9 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 use list::{COMMANDS, Command};
-use ringlite_client::Client;
 use ringlite_syntax::literal::{like_any, text_literal};
 use ringlite_types::{RowBatch, Value};
+use ringlite_wire::Client;
 
 use super::session::{Session, StatementError};
 use super::{Level, Shell, ShellError, dump, script, words};

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::ffi::c_int;
 use std::time::Duration;
 
-use ringlite_client::ClientOptions;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{all_tokens, is_blank};
 use ringlite_types::Value;
+use ringlite_wire::ClientOptions;
 use rusqlite::ffi;
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::highlight::{CmdKind, Highlighter};

@@ -7,7 +7,7 @@ use std::mem::take;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use ringlite_api::{StatementKind, StatementText};
+use ringlite_embedded::{StatementKind, StatementText};
 use ringlite_syntax::script::Script;
 use ringlite_types::Value;
 use rustix::termios::{QueueSelector, tcflush};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use ringlite_api::StatementText;
-use ringlite_client::ClientError;
+use ringlite_embedded::StatementText;
 use ringlite_syntax::tokens::tokens;
 use ringlite_types::Value;
+use ringlite_wire::ClientError;
 
 use super::command::CommandError;
 use super::session::{Session, StatementError};

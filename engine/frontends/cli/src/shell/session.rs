@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_client::interrupter::Interrupter;
-use ringlite_client::{Client, ClientError};
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_session::{ClientSession, RequestFailure};
+use ringlite_router::{ClientSession, RequestFailure};
 use ringlite_syntax::statement_text::may_return_written;
 use ringlite_types::{CODE_STATE_LOST, RowBatch, Value};
+use ringlite_wire::interrupter::Interrupter;
+use ringlite_wire::{Client, ClientError};
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::Signals;
 

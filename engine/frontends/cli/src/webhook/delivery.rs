@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use ringlite_changes::{ChangeBatch, ChangeCursor};
-use ringlite_session::{ChangeReader, ChangeStart, StreamProgress, poll_until};
+use ringlite_router::{ChangeReader, ChangeStart, StreamProgress, poll_until};
 use ringlite_types::{Error, ErrorKind};
 
 use super::failure::{Failure, Result};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_os::lock;
 use ringlite_protocol::status::WebhookStatus;
-use ringlite_session::StreamProgress;
+use ringlite_router::StreamProgress;
 
 use super::report::{CapturePeriod, Loss, Losses};
 

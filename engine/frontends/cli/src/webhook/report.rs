@@ -1,6 +1,6 @@
 //! The webhook's report, which is stored in the database with its position, so every node has it.
 
-use ringlite_session::StreamProgress;
+use ringlite_router::StreamProgress;
 use serde::{Deserialize, Serialize};
 
 /// Identifies a period of uninterrupted change capture in one database. It ends when the database

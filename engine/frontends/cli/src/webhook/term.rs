@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringlite_changes::ChangeCursor;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_session::{
+use ringlite_router::{
     ChangeReader, ChangeStart, Router, ShardClient, StreamProgress, WatchedDatabase,
 };
 use ringlite_syntax::literal::quoted;

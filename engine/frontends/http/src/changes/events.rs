@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_lite::future::block_on;
 use hyper::body::Bytes;
 use ringlite_changes::{ChangeBatch, ChangeCursor};
-use ringlite_session::{ChangeReader, Polled, on_worker};
+use ringlite_router::{ChangeReader, Polled, on_worker};
 use ringlite_sql::memory::Reservation;
 use ringlite_types::{Error, Result};
 use serde_json::json;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use ringlite_changes::ChangeCursor;
 use ringlite_node::shard::handles::Shards;
+use ringlite_router::{ChangeReader, Polled};
 use ringlite_runtime::executor;
-use ringlite_session::{ChangeReader, Polled};
 
 use super::super::bodies::SLICE_BYTES;
 use super::events::{self, Event};

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use ringlite_api::StatementKind;
-use ringlite_session::BatchMemory;
+use ringlite_embedded::StatementKind;
+use ringlite_router::BatchMemory;
 use ringlite_types::{Batch, BatchUse};
 
 use super::prepared::{Prepared, Scope};

@@ -3,8 +3,8 @@
 use std::iter::{repeat_n, repeat_with};
 use std::sync::Arc;
 
-use ringlite_api::{StatementKind, StatementText};
-use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
+use ringlite_embedded::{StatementKind, StatementText};
+use ringlite_router::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
 use ringlite_sql::memory::{Exhausted, Reservation, has_room_for_statement, large_budget_bytes};
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::first_keyword;

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringlite_api::StatementKind;
-use ringlite_session::{BatchMemory, BatchResults, only_selects};
+use ringlite_embedded::StatementKind;
+use ringlite_router::{BatchMemory, BatchResults, only_selects};
 use ringlite_types::{Batch, BatchUse, Error, SessionCounts, StatementResult};
 
 use super::execution::{Answer, done};
@@ -114,7 +114,7 @@ impl Stateless {
         results: BatchResults,
         report: impl Fn(&Error),
     ) -> Vec<Option<Outcome>> {
-        let has_failed = ringlite_session::errors(&results).any(|at| *at != Error::ResultLost);
+        let has_failed = ringlite_router::errors(&results).any(|at| *at != Error::ResultLost);
         let done = || Some(done());
         // A transaction whose results are lost as a whole has still run all its steps.
         let lost = (!has_failed).then_some((StatementResult::Failed(Error::ResultLost), 0));

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use ringlite_os::lock;
+use ringlite_router::StreamSession;
 use ringlite_runtime::executor;
-use ringlite_session::StreamSession;
 use ringlite_sql::memory::{Charge, Consumer};
 use ringlite_types::{Account, SessionCounts};
 use ringlite_users::{Permissions, Users};

@@ -8,13 +8,13 @@ use hyper::body::{Bytes, Frame};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_client::link::LinkEnd as _;
 use ringlite_node::shard::link::Connection;
 use ringlite_protocol::link::messages::{HttpRequest, HttpResponse};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Patience};
+use ringlite_router::{Attempted, Failure};
 use ringlite_runtime::executor;
-use ringlite_session::{Attempted, Failure};
 use ringlite_sql::memory::Reservation;
+use ringlite_wire::link::LinkEnd as _;
 
 use super::{BUFFERED_BYTES_MAX, ProbeFirst, Progress, Relayed, STALL_TIME_MAX};
 use crate::bodies::SlicedBody;

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::FutureExt as _;
-use ringlite_client::{Client, ClientOptions};
 use ringlite_protocol::status::{MemberRole, ShardStatus};
 use ringlite_raft::FormatLevel;
 use ringlite_replica::{ClusterEvent, Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_users::USERS_DATABASE;
+use ringlite_wire::{Client, ClientOptions};
 
 use super::Shard;
 use super::users::{LeaderCopy, read_table};

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientOptions};
 use ringlite_peers::Peers;
 use ringlite_protocol::status::RaftState;
 use ringlite_replica::{DatabaseEffect, Effect, Input, Replica};
@@ -14,6 +13,7 @@ use ringlite_sql::reader::{ReadFailure, Reader};
 use ringlite_sql::{RunLimits, Sql};
 use ringlite_types::{DatabaseId, Error, RowBatch, Value};
 use ringlite_users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
+use ringlite_wire::{Client, ClientOptions};
 
 use super::Shard;
 use super::commands::ShardCommand;

@@ -1,11 +1,11 @@
 //! Makes a node a member of a cluster, by the method that its settings and its directory select.
 
-use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, Identity, StorageError};
 use ringlite_peers::discovery::Discovery;
 use ringlite_peers::formation::{self, FormationError};
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::seeds::Seeds;
+use ringlite_wire::ClientError;
 
 use super::error::{NodeError, settings};
 use crate::server::Gateway;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientOptions};
 use ringlite_os::transport::Transport;
 use ringlite_protocol::status::NodeStatus;
 use ringlite_runtime::executor;
+use ringlite_wire::{Client, ClientOptions};
 
 use crate::shard::handles::Shards;
 

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ringlite_client::ClientError;
 use ringlite_entries::Member;
 use ringlite_log::{DataDirectory, DirectoryLock, Hint, Identity, ManifestFile};
 use ringlite_os::lock;
@@ -24,6 +23,7 @@ use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::Sql;
 use ringlite_types::{AddressSyntax, NodeAddress, ShardPlace};
 use ringlite_vfs::{Extension, VfsOptions};
+use ringlite_wire::ClientError;
 use rustix::thread::CpuSet;
 use tracing::Span;
 use tracing::subscriber::NoSubscriber;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_client::link::{LinkEnd, OpenedLink, configure_socket};
 use ringlite_os::tls::BlockingStream;
 use ringlite_protocol::link::{Link, Side};
 use ringlite_types::{Error, LogIndex, Result, WriteIds};
+use ringlite_wire::link::{LinkEnd, OpenedLink, configure_socket};
 
 use crate::machine::LEADER_TIMEOUT;
 

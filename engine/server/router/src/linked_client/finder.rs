@@ -4,12 +4,12 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use ringlite_client::link::{LinkDialer, LinkEnd as _, OpenedLink};
-use ringlite_client::{ClientError, ClientOptions};
 use ringlite_os::lock;
 use ringlite_os::transport::Transport;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_types::{Error, LogIndex, LogPosition, Result, Term, WriteIds};
+use ringlite_wire::link::{LinkDialer, LinkEnd as _, OpenedLink};
+use ringlite_wire::{ClientError, ClientOptions};
 
 use super::connection::{ClientConnection, Probe};
 use crate::machine::LEADER_TIMEOUT;

@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ring::rand::{SecureRandom as _, SystemRandom};
-use ringlite_client::interrupter::Interrupter;
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_os::lock;
 use ringlite_sql::is_cancelled;
 use ringlite_types::{LogPosition, SessionOptions, WriteIds};
+use ringlite_wire::interrupter::Interrupter;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::target::{Target, connect_error};
 use crate::machine::{Attempted, Failure};

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_os::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
 use ringlite_types::{Error, Result};
+use ringlite_wire::{Client, ClientError, ClientOptions};
 use rusqlite::ffi;
 
 /// A database in a cluster, and how to log in to it.

@@ -1,4 +1,4 @@
-//! The transport of a [`Session`]: this node's shard while it leads, and otherwise its link.
+//! The transport of a [`NodeSession`]: this node's shard while it leads, and otherwise its link.
 
 use std::sync::atomic::Ordering;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -8,7 +8,7 @@ use ringlite_node::shard::commands::ShardCommand;
 use ringlite_replica::request::{Replied, Request};
 use ringlite_types::{Error, RequestId, Result, Work, WriteIds};
 
-use super::Session;
+use super::NodeSession;
 use crate::calls::{Outgoing, Transport};
 use crate::machine::{
     Attempted, Carryover, Delivery, Destination, Environment, Failure, Leadership,
@@ -47,7 +47,7 @@ impl LocalState {
 
 /// The transport of one call.
 pub(crate) struct ViaNode<'a> {
-    pub(crate) session: &'a Session,
+    pub(crate) session: &'a NodeSession,
     pub(crate) mode: Mode,
 }
 
@@ -96,7 +96,7 @@ impl Transport for ViaNode<'_> {
     }
 }
 
-impl Session {
+impl NodeSession {
     /// Whether this node's shard gets the next session. One that has stopped rejects it.
     pub(super) fn is_local(&self) -> bool {
         let leadership = self.shard().leadership();
@@ -187,7 +187,7 @@ struct AbandonGuard<'a> {
 }
 
 impl<'a> AbandonGuard<'a> {
-    fn new(session: &'a Session, request: RequestId, work: &Work, mode: Mode) -> Self {
+    fn new(session: &'a NodeSession, request: RequestId, work: &Work, mode: Mode) -> Self {
         let is_read = mode == Mode::Async && is_read(work);
         // The session of a transaction has no other users.
         let is_needed = is_read || mode == Mode::Async && !session.scope.options.is_transaction;
@@ -251,7 +251,7 @@ mod tests {
     fn a_call_is_not_sent_to_a_session_that_has_replaced_its_destination() {
         let thread = executor::spawn_thread_for_test(|| async {
             let leader = TcpListener::bind("127.0.0.1:0").unwrap();
-            let session = Session::lazy(&follower_of(&leader), "app");
+            let session = NodeSession::lazy(&follower_of(&leader), "app");
             let mut node = ViaNode {
                 session: &session,
                 mode: Mode::Async,

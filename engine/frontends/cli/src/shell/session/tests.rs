@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use ringlite_api::Node;
-use ringlite_client::{ClientOptions, SourceFile};
+use ringlite_embedded::Node;
 use ringlite_node::local_cluster::free_addresses;
 use ringlite_protocol::{FrameHeader, Request, Response};
 use ringlite_types::{Column, ColumnKind, RowBatch, TransactionState, Value};
+use ringlite_wire::{ClientOptions, SourceFile};
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
 use ringlite_changes::ChangeCursor;
-use ringlite_session::{ChangeStart, StreamProgress};
+use ringlite_router::{ChangeStart, StreamProgress};
 
 use super::super::failure::{Failure, Result};
 use super::super::health::Activity;

@@ -3,12 +3,12 @@
 use std::io::{ErrorKind, Result};
 use std::sync::Arc;
 
-use ringlite_client::link::{LinkFailure, LinkSession, RunOptions};
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Trailer, flags_of};
 use ringlite_replica::request::Request;
 use ringlite_types::{Error, Reply, SessionReport, Source, Work};
+use ringlite_wire::link::{LinkFailure, LinkSession, RunOptions};
 
 use super::{ClientConnection, ClientReply};
 use crate::server::large_messages::{convert, values_bytes};

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_entries::ClusterSettings;
 use ringlite_peers::joining::Introduction;
 use ringlite_protocol::status::{NodeStatus, SnapshotProgress};
@@ -13,6 +12,7 @@ use ringlite_replica::request::MemberRequest;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::requirements;
 use ringlite_types::{Error, Reply};
+use ringlite_wire::{Client, ClientError, ClientOptions};
 
 use super::{ClientConnection, ShardRequest};
 use crate::certificate_expiry::certificate_days_left;

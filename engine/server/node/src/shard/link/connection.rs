@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _, future};
-use ringlite_client::link::LinkEnd;
 use ringlite_os::transport::Transport;
 use ringlite_protocol::link::{Link, Patience, Side};
 use ringlite_protocol::{
@@ -18,6 +17,7 @@ use ringlite_runtime::executor::{self, with_timeout};
 use ringlite_runtime::stream;
 use ringlite_runtime::stream::Stream;
 use ringlite_types::{Error, NodeAddress};
+use ringlite_wire::link::LinkEnd;
 
 use super::transport;
 use crate::shard::leadership::Leadership;

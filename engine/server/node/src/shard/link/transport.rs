@@ -3,9 +3,9 @@
 use std::io::{Error, ErrorKind, Result};
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _};
-use ringlite_client::link::configure_socket;
 use ringlite_protocol::link::{Call, Link};
 use ringlite_runtime::stream::Stream;
+use ringlite_wire::link::configure_socket;
 
 /// Larger than a frame.
 const READ_BYTES: usize = 64 << 10;

@@ -1,11 +1,11 @@
 //! Reports this node's address and options to the leader.
 
-use ringlite_client::ClientError;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_raft::NodeId;
 use ringlite_replica::Replica;
 use ringlite_replica::request::Request;
 use ringlite_types::{Error, SessionOptions};
+use ringlite_wire::ClientError;
 
 use crate::shard::Shard;
 

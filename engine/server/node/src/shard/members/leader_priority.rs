@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_client::{Client, ClientOptions};
 use ringlite_raft::NodeId;
 use ringlite_replica::Replica;
 use ringlite_replica::request::{MemberRequest, Request};
 use ringlite_runtime::executor;
 use ringlite_types::SessionOptions;
+use ringlite_wire::{Client, ClientOptions};
 
 use crate::shard::Shard;
 

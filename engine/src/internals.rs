@@ -7,7 +7,7 @@ pub use ringlite_router::BorrowedTransaction;
 pub use ringlite_users::hash_password;
 
 pub mod machine {
-    pub use ringlite_router::machine::*;
+    pub use ringlite_session::machine::*;
 }
 
 pub mod sql {
@@ -82,7 +82,11 @@ pub fn configuration(bytes: &[u8]) {
 /// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
 #[cfg(feature = "fuzzing")]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
-    ringlite_embedded::assert_as_sqlite(connection, sql);
+    ringlite_syntax::placeholders::assert_as_sqlite(connection, sql);
+    // Recording settings must not panic on any input.
+    let mut settings = ringlite_session::machine::RecordedSettings::default();
+    settings.note_success(sql, false);
+    settings.note_failure(sql, true);
     // What else its text tells has to be true as well.
-    ringlite_embedded::assert_kind_as_sqlite(connection, sql);
+    ringlite_syntax::statement_kind::assert_kind_as_sqlite(connection, sql);
 }

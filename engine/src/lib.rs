@@ -47,26 +47,20 @@ pub mod internals;
 pub use ringlite_changes::{
     Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
 };
+pub use ringlite_client::{
+    AsyncClient, BackupHead, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Client,
+    ClientError, ClientOptions, Column, ColumnIndex, ColumnKind, Error, ErrorKind, Executed, Given,
+    Params, Position, ReadLevel, Result, Row, RowBatch, RowStream, Rows, TlsError, TlsFiles,
+    ToValue, Value, from_sql, params, rusqlite, wire,
+};
 pub use ringlite_embedded::{
-    AsyncClient, ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder,
-    OpenTransaction, Params, Prepared, Row, RowStream, Rows, Statements, ToValue, Tx, from_sql,
-    params,
+    ChangeStream, Changes, Database, Node, NodeBuilder, OpenTransaction, Prepared, Statements, Tx,
 };
 pub use ringlite_log::StorageError;
 pub use ringlite_node::startup::NodeError;
-pub use ringlite_os::tls::{TlsError, TlsFiles};
-pub use ringlite_protocol::backup_head::BackupHead;
-pub use ringlite_protocol::position::Position;
-pub use ringlite_protocol::read_level::ReadLevel;
 pub use ringlite_router::{ChangeStart, InterruptHandle};
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
-pub use ringlite_types::{
-    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Column, ColumnKind, Error, ErrorKind,
-    Result, RowBatch, ShardPlace, Value, shard_of,
-};
-pub use ringlite_wire::{Client, ClientError, ClientOptions};
-/// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
-pub use rusqlite;
+pub use ringlite_types::{ShardPlace, shard_of};
 
 /// The `ringlite` command.
 #[cfg(feature = "cli")]
@@ -80,19 +74,27 @@ pub mod cli {
 
 /// The arguments and results of the blocking [`Client`].
 pub mod client {
-    pub use ringlite_wire::{
-        DatabaseDigest, Executed, Leader, PreparedStatement, SourceFile, TriedAddress,
-    };
+    pub use ringlite_client::client::*;
+    pub use ringlite_router::SourceFile;
 }
 
 /// The rqlite-compatible HTTP API, with metrics and health checks.
 pub mod http {
-    pub use ringlite_http::serve;
-}
-
-/// Types of dqlite's protocol that [`Client`] and [`Node`] take or return.
-pub mod wire {
-    pub use ringlite_protocol::{DatabaseEntry, Role, ServerEntry, WireError};
+    /// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per node.
+    ///
+    /// ```no_run
+    /// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
+    /// ringlite::http::serve(&node)?;
+    /// node.wait()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started.
+    pub fn serve(node: &crate::Node) -> std::io::Result<()> {
+        let (node, router) = node.internals();
+        ringlite_http::serve(node, router)
+    }
 }
 
 /// Types that describe a cluster, as found in a node's status and in errors.

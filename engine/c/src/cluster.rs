@@ -22,7 +22,7 @@ pub extern "C" fn ringlite_node_wait_for_leadership(
             true => Ok(()),
             false => Err(Error {
                 kind: ErrorKind::Retry,
-                code: ringlite::rusqlite::ffi::SQLITE_BUSY,
+                code: rusqlite::ffi::SQLITE_BUSY,
                 message: "leadership has not changed within the timeout".into(),
             }),
         }

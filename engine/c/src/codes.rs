@@ -30,7 +30,7 @@ pub const RINGLITE_BUG: c_int = 9;
 /// The value of ringlite_error_sqlite_code while a connection fails because it has lost temporary
 /// objects or attached databases. See ringlite_reset_session.
 pub const RINGLITE_CODE_STATE_LOST: c_int = 11012;
-const _: () = assert!(RINGLITE_CODE_STATE_LOST == ringlite::CODE_STATE_LOST);
+const _: () = assert!(RINGLITE_CODE_STATE_LOST == ringlite_bindings::CODE_STATE_LOST);
 
 thread_local! {
     /// The SQLite result code and the message of the last error.

@@ -5,9 +5,10 @@ use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ringlite::{ReadLevel, Value as Stored};
-use ringlite_bindings::{Error, Interrupter, Losses, OfProcess, Result, Waiting};
-use ringlite_embedded::StatementText;
+use ringlite_bindings::{
+    Error, Interrupter, Losses, OfProcess, ReadLevel, Result, Value as Stored, Waiting,
+};
+use ringlite_syntax::statement_kind::StatementText;
 
 use crate::boundary::{self, call, items, make, non_null, text};
 use crate::node::Node;

@@ -2,8 +2,8 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-use ringlite::Function;
-use ringlite::rusqlite::types::ValueRef;
+use ringlite_bindings::Function;
+use rusqlite::types::ValueRef;
 
 use crate::boundary::{call, non_null, text};
 use crate::codes::RINGLITE_OK;
@@ -71,7 +71,7 @@ pub unsafe extern "C" fn ringlite_settings_add_function(
             };
             match (code, result) {
                 (RINGLITE_OK, result) => Ok(result),
-                (_, ringlite::Value::Text(message)) => Err(message.into()),
+                (_, ringlite_bindings::Value::Text(message)) => Err(message.into()),
                 _ => Err(format!("the function {own_name} failed with code {code}").into()),
             }
         });

@@ -3,9 +3,8 @@
 use std::ffi::{CString, c_char, c_int};
 use std::mem::MaybeUninit;
 
-use ringlite::Value as Stored;
-use ringlite::rusqlite::types::ValueRef;
-use ringlite_bindings::Error;
+use ringlite_bindings::{Error, Value as Stored};
+use rusqlite::types::ValueRef;
 
 use crate::boundary::{call, free, non_null};
 use crate::codes::c_string;
@@ -19,8 +18,8 @@ pub struct Rows {
     values: Vec<Vec<Stored>>,
 }
 
-impl From<ringlite::Rows> for Rows {
-    fn from(rows: ringlite::Rows) -> Self {
+impl From<ringlite_bindings::Rows> for Rows {
+    fn from(rows: ringlite_bindings::Rows) -> Self {
         let columns = rows.columns().iter();
         let names = columns.map(|column| c_string(&column.name)).collect();
         let mut values = rows.into_values();

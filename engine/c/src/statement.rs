@@ -4,9 +4,8 @@ use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
-use ringlite::Value as Stored;
-use ringlite_bindings::{Error, Result};
-use ringlite_embedded::{StatementKind, StatementText};
+use ringlite_bindings::{Error, Result, Value as Stored};
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 
 use crate::boundary::{call, free, make, non_null, text};
 use crate::connection::{Changes, Connection, Session};

@@ -2,9 +2,8 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-use ringlite::Value as Stored;
-use ringlite::rusqlite::types::ValueRef;
-use ringlite_bindings::{Error, Result};
+use ringlite_bindings::{Error, Result, Value as Stored};
+use rusqlite::types::ValueRef;
 
 use crate::boundary::items;
 

@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use ringlite::NodeBuilder;
 use ringlite_dqlite_files::Contents;
+use ringlite_embedded::NodeBuilder;
 use ringlite_log::member_list;
 use ringlite_node::startup::{BackupSettings, Management, NodeSettings};
 use ringlite_types::NodeId;

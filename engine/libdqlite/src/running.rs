@@ -5,7 +5,7 @@ use std::fs::File;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use ringlite::{Node, NodeBuilder};
+use ringlite_embedded::{Node, NodeBuilder};
 use ringlite_log::set_aside;
 use ringlite_node::startup::NodeSettings;
 use ringlite_os::lock;

@@ -139,5 +139,5 @@ pub(crate) fn check_process(py: Python<'_>) -> PyResult<()> {
 /// The version of the bundled SQLite.
 #[pyfunction]
 pub(crate) fn sqlite_version() -> &'static str {
-    ringlite::rusqlite::version()
+    rusqlite::version()
 }

@@ -2,15 +2,14 @@
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use ringlite::{Change, ChangeBatch, ChangeStart, ChangedRow, ChangedTable};
-use ringlite_bindings::Error;
+use ringlite_bindings::{Change, ChangeBatch, ChangeStart, ChangedRow, ChangedTable, Error};
 
 use crate::calls::{in_slices, to_exception};
 use crate::node::Node;
 use crate::values::{to_duration, to_object};
 
 #[pyclass(module = "ringlite._native")]
-pub(crate) struct Changes(ringlite::Changes);
+pub(crate) struct Changes(ringlite_bindings::Changes);
 
 /// The cursor and the original one, the transaction, the time in ms, whether it is the last batch,
 /// and the changes.
@@ -58,7 +57,7 @@ pub(crate) fn wait_for_change(
     seconds: f64,
 ) -> PyResult<Option<String>> {
     let after = after
-        .parse::<ringlite::Position>()
+        .parse::<ringlite_bindings::Position>()
         .map_err(|error| to_exception(py, error))?;
     let database = node.on_thread(py, move |node| node.database(&database))?;
     let position = in_slices(py, to_duration(seconds), |timeout| {

@@ -2,8 +2,8 @@
 
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
-use ringlite::rusqlite::types::ValueRef;
-use ringlite::{Aggregate, Function, FunctionResult};
+use ringlite_bindings::{Aggregate, Function, FunctionResult};
+use rusqlite::types::ValueRef;
 
 use crate::values::{to_object, to_result};
 

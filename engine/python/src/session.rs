@@ -5,9 +5,10 @@ use std::sync::{Mutex, TryLockError};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
-use ringlite::{Column, ReadLevel};
-use ringlite_bindings::{Connection, Error, Interrupter, Losses, OfProcess, Result, Waiting};
-use ringlite_embedded::{StatementKind, StatementText};
+use ringlite_bindings::{
+    Column, Connection, Error, Interrupter, Losses, OfProcess, ReadLevel, Result, Waiting,
+};
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 
 use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;

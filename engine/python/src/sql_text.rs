@@ -3,8 +3,8 @@
 use std::ffi::CString;
 
 use pyo3::prelude::*;
-use ringlite::rusqlite::ffi;
 use ringlite_syntax::tokens::{all_tokens, is_blank};
+use rusqlite::ffi;
 
 /// The offset in characters and the text of each token, without whitespace and comments.
 #[pyfunction]

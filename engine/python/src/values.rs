@@ -10,8 +10,8 @@ use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyFloat, PyInt, PyIterator, PyList, PyMemoryView, PyString,
     PyTuple,
 };
-use ringlite::Value;
-use ringlite::rusqlite::types::ValueRef;
+use ringlite_bindings::Value;
+use rusqlite::types::ValueRef;
 
 /// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
 /// a tuple or list of SQLite's own types.

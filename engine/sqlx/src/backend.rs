@@ -2,25 +2,36 @@
 
 use std::sync::Arc;
 
-use ringlite_embedded::Database;
-use ringlite_router::ExclusiveSession;
-use ringlite_types::SessionOptions;
+use ringlite_session::machine::AfterLoss;
+use ringlite_session::{ClientSession, ExclusiveSession};
 use ringlite_types::pragmas::Settings;
+use ringlite_types::{SessionOptions, Work};
 use rusqlite::ffi;
 use sqlx_core::Error;
 
+use crate::embedded::{self, Hosted};
 use crate::error::database_error;
-use crate::nodes;
-use crate::temporary::TemporaryDatabase;
 use crate::url::Location;
 
 pub(crate) struct Backend {
-    pub(crate) session: ExclusiveSession,
+    pub(crate) session: Box<dyn ExclusiveSession>,
     /// The node that a URL has started, or the temporary database.
     host: Option<Arc<dyn Send + Sync>>,
 }
 
 impl Backend {
+    pub(crate) fn new(session: Box<dyn ExclusiveSession>) -> Self {
+        Self {
+            session,
+            host: None,
+        }
+    }
+
+    fn hosted((session, host): Hosted) -> Self {
+        let host = Some(host);
+        Self { session, host }
+    }
+
     /// Opens the database. A missing one is an error, unless it `creates` it.
     pub(crate) async fn connect(location: Location, creates: bool) -> Result<Self, Error> {
         let backend = match location {
@@ -29,58 +40,35 @@ impl Backend {
                 settings,
                 database,
             } => {
-                let start = move || {
-                    let shared = nodes::start(&directory, &settings)?;
-                    let (_, router) = shared.node.internals();
-                    let session = match creates {
-                        true => router.connect(&database),
-                        false => router.session(&database),
-                    };
-                    let session = ExclusiveSession::embedded(&session.map_err(database_error)?);
-                    Ok::<_, Error>(Self {
-                        session,
-                        host: Some(shared),
-                    })
-                };
-                blocking::unblock(start).await?
+                let open = move || embedded::open(&directory, &settings, &database, creates);
+                Self::hosted(blocking::unblock(open).await?)
             }
             Location::Remote(target) => {
-                let transport = target
-                    .transport()
-                    .map_err(|error| Error::Tls(error.into()))?;
-                let (addresses, name) = (target.addresses, &target.database);
-                let session = match creates {
-                    true => ExclusiveSession::connect(addresses, transport, name).await,
-                    false => Ok(ExclusiveSession::remote(addresses, transport, name)),
-                };
-                let session = session.map_err(database_error)?;
-                Self {
-                    session,
-                    host: None,
+                let cluster = target.cluster().map_err(|error| Error::Tls(error.into()))?;
+                let session = ClientSession::new(cluster);
+                if creates {
+                    session.open(true).await.map_err(database_error)?;
                 }
+                Self::new(Box::new(session))
             }
         };
         if !creates {
-            backend.session.probe().await.map_err(opening_error)?;
+            backend.probe().await.map_err(opening_error)?;
         }
         Ok(backend)
     }
 
     pub(crate) async fn temporary(name: Option<String>) -> Result<Self, Error> {
-        let temporary = blocking::unblock(move || TemporaryDatabase::open(name)).await?;
-        let session = ExclusiveSession::embedded(temporary.database.session());
-        Ok(Self {
-            session,
-            host: Some(temporary),
-        })
+        let opened = blocking::unblock(move || embedded::open_temporary(name));
+        opened.await.map(Self::hosted)
     }
 
-    pub(crate) fn embedded(database: &Database) -> Self {
-        let session = ExclusiveSession::embedded(database.session());
-        Self {
-            session,
-            host: None,
-        }
+    /// Makes a round trip to the leader.
+    pub(crate) async fn probe(&self) -> ringlite_types::Result<()> {
+        self.session
+            .call(Work::query("SELECT 1", Vec::new()))
+            .await
+            .map(drop)
     }
 
     /// A new session with these PRAGMAs, and this one's options, which `adjust` may change.
@@ -89,13 +77,13 @@ impl Backend {
         settings: Settings,
         adjust: impl FnOnce(&mut SessionOptions),
     ) -> Self {
-        let session = self.session.fork_with(settings, adjust);
+        let mut options = self.session.scope().options;
+        adjust(&mut options);
+        let session = self.session.fork_boxed(options, settings);
         // An operation outlives its caller, who then has not seen its error.
-        session.fail_after_loss();
-        Self {
-            session,
-            host: self.host.clone(),
-        }
+        (session.calls()).with(|machine| machine.set_after_loss(AfterLoss::Fail));
+        let host = self.host.clone();
+        Self { session, host }
     }
 }
 

@@ -371,7 +371,7 @@ impl Connection for RingliteConnection {
         let is_recent = self.replied.is_some_and(|at| at.elapsed() < PING_INTERVAL);
         // A request would keep an abandoned transaction from timing out.
         if !is_recent && !self.session.in_transaction() && !backend.session.is_lost() {
-            backend.session.probe().await.map_err(database_error)?;
+            backend.probe().await.map_err(database_error)?;
             self.replied = Some(Instant::now());
         }
         match backend.session.is_lost() {

@@ -7,6 +7,9 @@
 //! ringlite://host1,host2,host3/shop
 //! ```
 //!
+//! The first form needs the feature `embedded`, which is on by default. Without it, the driver
+//! builds without the server.
+//!
 //! Start with [`RinglitePool`] and [`RingliteConnectOptions`]. `docs/guides/sqlx.md` lists the
 //! differences from the SQLite driver.
 
@@ -20,20 +23,20 @@ mod connection;
 mod cursor;
 mod database;
 mod driver;
+#[cfg_attr(not(feature = "embedded"), path = "embedded/unavailable.rs")]
+mod embedded;
 mod error;
 mod executor;
 #[cfg(feature = "migrate")]
 mod migrate;
 #[cfg(feature = "migrate")]
 mod migration_run;
-mod nodes;
 mod options;
 mod plan;
 mod query_result;
 mod row;
 mod session;
 mod statement;
-mod temporary;
 #[cfg(feature = "migrate")]
 mod testing;
 mod types;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_lock::OnceCell;
 use log::LevelFilter;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+#[cfg(feature = "embedded")]
 use ringlite_embedded::Database;
 use ringlite_types::Work;
 use sqlx_core::connection::{ConnectOptions, LogSettings};
@@ -72,6 +73,7 @@ impl Clone for Template {
 #[derive(Clone)]
 enum Source {
     Url(Location),
+    #[cfg(feature = "embedded")]
     Database(Database),
     Temporary(Temporary),
     /// The error of a file name.
@@ -276,7 +278,10 @@ impl RingliteConnectOptions {
             Source::Url(location) if !self.is_in_memory => {
                 Backend::connect(location.clone(), creates).await
             }
-            Source::Database(database) if !self.is_in_memory => Ok(Backend::embedded(database)),
+            #[cfg(feature = "embedded")]
+            Source::Database(database) if !self.is_in_memory => {
+                Ok(Backend::new(crate::embedded::session_of(database)))
+            }
             Source::Invalid(what) if !self.is_in_memory => {
                 Err(Error::Configuration(what.as_str().into()))
             }
@@ -288,6 +293,7 @@ impl RingliteConnectOptions {
     }
 }
 
+#[cfg(feature = "embedded")]
 impl From<Database> for RingliteConnectOptions {
     fn from(database: Database) -> Self {
         Self {
@@ -324,6 +330,7 @@ impl ConnectOptions for RingliteConnectOptions {
         }
         let (name, query) = match &self.source {
             Source::Url(location) => (location.database(), location.query()),
+            #[cfg(feature = "embedded")]
             Source::Database(database) => (database.name(), String::new()),
             _ => ("", String::new()),
         };
@@ -344,7 +351,7 @@ impl ConnectOptions for RingliteConnectOptions {
             _ => &*self.template.backend,
         };
         let template = template.get_or_try_init(|| self.open_template()).await?;
-        let backend = template.fork(template.session.settings(), |options| {
+        let backend = template.fork(template.session.calls().settings(), |options| {
             options.declares_types = true;
             if let Some(timeout) = self.busy_timeout {
                 options.set_busy_timeout_ms(timeout.as_millis());
@@ -355,7 +362,7 @@ impl ConnectOptions for RingliteConnectOptions {
             .query_only()
             .map(|is_on| format!("PRAGMA query_only = {is_on}"));
         for pragma in self.pragmas.iter().chain(&query_only) {
-            let set = backend.session.run(Work::query(pragma, Vec::new()));
+            let set = backend.session.call(Work::query(pragma, Vec::new()));
             set.await.map_err(database_error)?;
         }
         Ok(RingliteConnection::new(backend, self))

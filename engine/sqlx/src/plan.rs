@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringlite_embedded::{StatementKind, StatementText};
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_syntax::statement_text::{controls_transaction, first_keyword};
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use ringlite_types::Value;

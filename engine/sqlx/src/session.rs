@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use ringlite_router::machine::transaction_aborted;
+use ringlite_session::machine::{ClientMachine, transaction_aborted};
 use ringlite_types::{Reply, Work};
 use rusqlite::ffi;
 use sqlx_core::Error;
@@ -42,17 +42,18 @@ impl Session {
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
-        self.backend().session.in_transaction()
+        let session = &self.backend().session;
+        session.in_transaction() && !session.calls().is_aborted()
     }
 
     /// Whether statements fail, because their transaction is lost.
     pub(crate) fn is_aborted(&self) -> bool {
-        self.backend().session.is_aborted()
+        self.backend().session.calls().is_aborted()
     }
 
     /// Lets statements autocommit again, once the caller knows that its transaction is over.
     pub(crate) fn forget_loss(&self) {
-        self.backend().session.forget_loss();
+        (self.backend().session.calls()).with(ClientMachine::forget_loss);
     }
 
     /// Whether the connection can run statements.
@@ -71,7 +72,7 @@ impl Session {
 
     pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
         self.check()?;
-        (self.backend().session.run(work).await).map_err(database_error)
+        (self.backend().session.call(work).await).map_err(database_error)
     }
 
     pub(crate) async fn execute(&self, sql: &str) -> Result<(), Error> {
@@ -159,7 +160,7 @@ impl Session {
 
     /// The PRAGMAs that outlast a transaction.
     pub(crate) fn settings(&self) -> ringlite_types::pragmas::Settings {
-        let mut settings = self.backend().session.settings();
+        let mut settings = self.backend().session.calls().settings();
         settings.forget_transient();
         settings
     }

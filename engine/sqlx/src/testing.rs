@@ -1,8 +1,8 @@
 //! Creates and drops whole databases, for `MigrateDatabase` and `#[sqlx::test]`.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use ringlite_router::Target;
+use ringlite_session::Target;
 use ringlite_wire::{Client, ClientError};
 use sqlx_core::Error;
 use sqlx_core::connection::ConnectOptions as _;
@@ -11,7 +11,7 @@ use sqlx_core::testing::{FixtureSnapshot, TestArgs, TestContext, TestSupport};
 
 use crate::error::database_error;
 use crate::url::{self, Location, Mode, Parsed};
-use crate::{Ringlite, RingliteConnectOptions, RingliteConnection, RinglitePoolOptions, nodes};
+use crate::{Ringlite, RingliteConnectOptions, RingliteConnection, RinglitePoolOptions, embedded};
 
 const TEST_PREFIX: &str = "sqlx_test_";
 /// As in the SQLite driver.
@@ -34,15 +34,18 @@ fn on_leader<T>(
 }
 
 async fn database_names(location: Location) -> Result<Vec<String>, Error> {
-    let entries = blocking::unblock(move || match &location {
+    let names = blocking::unblock(move || match &location {
         Location::Embedded {
             directory,
             settings,
             ..
-        } => (nodes::start(directory, settings)?.node.databases()).map_err(database_error),
-        Location::Remote(target) => on_leader(target, Client::databases),
+        } => embedded::database_names(directory, settings),
+        Location::Remote(target) => {
+            let entries = on_leader(target, Client::databases)?;
+            Ok(entries.into_iter().map(|it| it.name).collect())
+        }
     });
-    Ok(entries.await?.into_iter().map(|it| it.name).collect())
+    names.await
 }
 
 async fn exists(location: Location) -> Result<bool, Error> {
@@ -56,10 +59,7 @@ async fn drop_database(location: Location) -> Result<(), Error> {
             directory,
             settings,
             database,
-        } => (nodes::start(directory, settings)?
-            .node
-            .drop_database(database))
-        .map_err(database_error),
+        } => embedded::drop_database(directory, settings, database),
         Location::Remote(target) => on_leader(target, |it| it.drop_database(&target.database)),
     });
     dropped.await
@@ -91,7 +91,7 @@ impl MigrateDatabase for Ringlite {
 /// The database `name` in the cluster of `DATABASE_URL`. An embedded node runs until the process
 /// ends. `None` if that variable names no cluster, as when it has the file for the checked macros.
 fn test_location(name: &str) -> Result<Option<Location>, Error> {
-    static NODE: OnceLock<std::sync::Arc<nodes::SharedNode>> = OnceLock::new();
+    static NODE: OnceLock<Arc<dyn Send + Sync>> = OnceLock::new();
     let url = std::env::var("DATABASE_URL")
         .ok()
         .filter(|url| url.contains("ringlite:"));
@@ -105,7 +105,7 @@ fn test_location(name: &str) -> Result<Option<Location>, Error> {
         ..
     } = &location
     {
-        drop(NODE.set(nodes::start(directory, settings)?));
+        drop(NODE.set(embedded::start(directory, settings)?));
     }
     Ok(Some(location))
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use percent_encoding::percent_decode_str;
-use ringlite_router::Target;
+use ringlite_session::Target;
 
 const PORT_DEFAULT: u16 = 9001;
 /// As in the SQLite driver.

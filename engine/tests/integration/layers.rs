@@ -7,44 +7,23 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The packages of the workspace, lowest first. Each may depend on those before it.
-const CRATES: &[&str] = &[
-    "ringlite-ids",
-    "ringlite-os",
-    "ringlite-functions",
-    "ringlite-raft",
-    "ringlite-vfs",
-    "ringlite-types",
-    "ringlite-object-store",
-    "ringlite-syntax",
-    "ringlite-runtime",
-    "ringlite-protocol",
-    "ringlite-entries",
-    "ringlite-users",
-    "ringlite-dqlite-files",
-    "ringlite-changes",
-    "ringlite-replica",
-    "ringlite-log",
-    "ringlite-sql",
-    "ringlite-wire",
-    "ringlite-peers",
-    "ringlite-node",
-    "ringlite-router",
-    "ringlite-archive",
-    "ringlite-embedded",
-    "ringlite-http",
-    "ringlite-sqlx",
-    "ringlite-cli",
-    "sqlx",
-    "ringlite",
-    "ringlite-bindings",
-    "ringlite-c",
-    "ringlite-libdqlite",
-    "ringlite-python",
-    "ringlite-tests",
-    "ringlite-bench",
-    "ringlite-fuzz",
+/// The folders of the workspace, lowest first. A crate may use those in its own folder, and in the
+/// folders before it. All other crates are above these.
+const FOLDERS: &[&str] = &[
+    "engine/base",
+    "engine/access",
+    "engine/client",
+    "raft",
+    "vfs",
+    "engine/core",
+    "engine/sqlite",
+    "engine/server",
+    "engine/backup",
+    "engine/frontends",
 ];
+
+/// The longest chain of the product's crates.
+const LEVELS_MAX: usize = 10;
 
 /// The top-level modules of `engine/server/node/src`, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
@@ -104,26 +83,93 @@ fn the_minimum_version_of_each_dependency_is_the_tested_one() {
 
 /// This includes dev-dependencies, so that a crate's tests build only the crates below it.
 #[test]
-fn each_crate_depends_only_on_those_below_it() {
-    let metadata = metadata();
-    let layer_of = |name: &Value| {
-        let layer = CRATES.iter().position(|known| name == known);
-        layer.unwrap_or_else(|| panic!("{name} is new: add it to the CRATES of this test"))
+fn each_crate_depends_only_on_the_folders_below_it() {
+    let (metadata, root) = (metadata(), workspace().canonicalize().expect("a directory"));
+    let layer_of = |path: &Value| {
+        let path = Path::new(path.as_str().expect("a path"));
+        let layer = FOLDERS
+            .iter()
+            .position(|it| path.starts_with(root.join(it)));
+        layer.unwrap_or(FOLDERS.len())
     };
     let mut upward = Vec::new();
     for package in metadata["packages"].as_array().expect("packages") {
-        let (name, layer) = (&package["name"], layer_of(&package["name"]));
+        let (name, layer) = (&package["name"], layer_of(&package["manifest_path"]));
         for dependency in package["dependencies"].as_array().expect("dependencies") {
-            if dependency["path"].is_string() && layer_of(&dependency["name"]) > layer {
+            if dependency["path"].is_string() && layer_of(&dependency["path"]) > layer {
                 upward.push(format!("{name} on {}", dependency["name"]));
             }
         }
     }
     assert!(
         upward.is_empty(),
-        "dependencies on a higher crate: {}. Move the code or test that needs it there",
+        "dependencies on a higher folder: {}. Move the code or test that needs it there",
         upward.join(", ")
     );
+}
+
+/// The longest chain of this workspace's crates that begins with `name`.
+fn longest_chain(
+    metadata: &Value,
+    name: &str,
+    known: &mut BTreeMap<String, Vec<String>>,
+) -> Vec<String> {
+    if let Some(chain) = known.get(name) {
+        return chain.clone();
+    }
+    let mut packages = metadata["packages"].as_array().expect("packages").iter();
+    let package = packages.find(|it| it["name"] == name).expect("a member");
+    let dependencies = package["dependencies"].as_array().expect("dependencies");
+    let chains = (dependencies.iter())
+        .filter(|it| it["path"].is_string() && it["kind"].is_null())
+        .map(|it| longest_chain(metadata, it["name"].as_str().expect("a name"), known));
+    let mut chain = chains.max_by_key(Vec::len).unwrap_or_default();
+    chain.insert(0, name.to_owned());
+    known.insert(name.to_owned(), chain.clone());
+    chain
+}
+
+#[test]
+fn no_chain_of_crates_is_long() {
+    let (metadata, mut known) = (metadata(), BTreeMap::new());
+    for top in [
+        "ringlite",
+        "sqlx",
+        "ringlite-c",
+        "ringlite-libdqlite",
+        "ringlite-python",
+    ] {
+        let chain = longest_chain(&metadata, top, &mut known);
+        assert!(chain.len() <= LEVELS_MAX, "{chain:?}");
+    }
+}
+
+#[test]
+fn a_client_builds_without_the_server() {
+    for options in [
+        "--package=ringlite-client",
+        "--package=ringlite-sqlx --no-default-features --features=any,json,macros,migrate",
+    ] {
+        let output = Command::new(env!("CARGO"))
+            .args(["tree", "--offline", "--edges=normal,build", "--prefix=none"])
+            .args(options.split(' '))
+            .current_dir(workspace())
+            .output()
+            .expect("cargo starts");
+        let tree = String::from_utf8_lossy(&output.stdout);
+        assert!(tree.contains("\nringlite-session v"), "{output:?}");
+        for server in [
+            "ringlite-raft",
+            "ringlite-vfs",
+            "ringlite-runtime",
+            "glommio",
+        ] {
+            assert!(
+                !tree.contains(&format!("\n{server} v")),
+                "{options} builds {server}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Extensions may hold locks and use thread-local state across their calls into SQLite.
 
 use std::process::Command;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::{Client, Value};
 use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_tests::scene;
+use ringlite_wire::interrupter::Interrupter;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DATABASE: &str = "extended";
@@ -122,8 +124,13 @@ fn joint_and_large_commits_stay_on_the_worker() {
 fn a_statement_in_an_extension_blocks_no_other_and_can_be_cancelled() {
     let (_directory, mut cluster) = start(1, "10m");
     let [mut endless, mut other] = [(); 2].map(|()| scene::open(&mut cluster, DATABASE));
-    let interrupter = endless.interrupter();
-    let query = thread::spawn(move || endless.query(&format!("SELECT locked('{ENDLESS}')"), &[]));
+    let interrupter = Arc::<Interrupter>::default();
+    let (attached, sql) = (
+        Arc::clone(&interrupter),
+        format!("SELECT locked('{ENDLESS}')"),
+    );
+    let query =
+        thread::spawn(move || endless.cancellable(&attached, || false, |it| it.query(&sql, &[])));
     let deadline = Instant::now() + Duration::from_secs(60);
     while scene::integer(&mut other, "SELECT calls()") == 0 {
         assert!(Instant::now() < deadline, "the statement does not start");

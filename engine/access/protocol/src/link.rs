@@ -160,6 +160,11 @@ impl Link {
             .then_some(buffer)
     }
 
+    /// [`Link::output`] for an owner that blocks, and so needs no waker. `true`: `buffer` has bytes.
+    pub fn poll_output(&self, buffer: &mut Vec<u8>) -> Poll<bool> {
+        self.lock().poll_output(Waker::noop(), buffer)
+    }
+
     /// Whether it takes new calls.
     pub fn is_open(&self) -> bool {
         self.lock().is_open()

@@ -33,7 +33,7 @@ pub const OPEN_TRAILER: u64 = 1 << 39;
 /// Column names must end with their declared types.
 pub const OPEN_DECLARED_TYPES: u64 = 1 << 40;
 
-/// Trailers and the responses of a link must include the session's report. Version 0.4.0 has none.
+/// The responses of a link must include the session's report. Version 0.4.0 has none.
 pub const OPEN_REPORT: u64 = 1 << 41;
 
 /// The 16 bits from here are the session's busy timeout in ticks of 10 ms, or 0 for the node's.

@@ -34,3 +34,21 @@ pub(super) fn read(bytes: &[u8]) -> Option<SessionReport> {
         commits_private_state: first & COMMITS_PRIVATE_STATE != 0,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If this fails, the protocol has changed.
+    #[test]
+    fn golden_bytes() {
+        let words = [5 << 8 | 2, -7, 8, 9].map(i64::to_le_bytes).concat();
+        let report = read(&words).unwrap();
+        assert!(report.serial == 5 && report.commits_private_state && !report.has_private_state);
+        let counts = report.counts;
+        assert_eq!((counts.last_insert_rowid, counts.changes), (-7, (8, 9)));
+        let mut encoded = Vec::new();
+        put(report, &mut encoded);
+        assert_eq!(encoded, words);
+    }
+}

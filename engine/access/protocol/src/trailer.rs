@@ -1,17 +1,13 @@
 //! The trailer of a response to SQL, which a client requests with a flag of OPEN.
 
 use bytes::{Buf as _, BufMut as _};
-use ringlite_types::SessionReport;
 
 use super::position::Position;
-use super::session_report::{self, REPORT_BYTES};
 use super::{FRAME_HEADER_BYTES, WORD_BYTES};
 
 /// The byte of a response's header that announces a trailer, and the bit in it.
 const FLAGS_AT: usize = 7;
 const HAS_TRAILER: u8 = 2;
-/// The bit that announces a report before the other fields.
-const HAS_REPORT: u8 = 4;
 const TRAILER_BYTES: usize = 3 * WORD_BYTES;
 
 /// The state of a session that a server reports after a request.
@@ -21,25 +17,17 @@ pub struct Trailer {
     pub position: Position,
     /// Whether the session may differ from a new one, for example by a temporary table.
     pub has_state: bool,
-    /// Only for a client that has requested it.
-    pub report: Option<SessionReport>,
 }
 
 impl Trailer {
     /// Appends it to the body of one encoded response.
     pub fn append_to(self, response: &mut Vec<u8>) {
-        let start = response.len();
-        if let Some(report) = self.report {
-            response[FLAGS_AT] |= HAS_REPORT;
-            session_report::put(report, response);
-        }
         response[FLAGS_AT] |= HAS_TRAILER;
         response.put_u64_le(self.position.cluster);
         response.put_u32_le(self.position.shard);
         response.put_u32_le(self.has_state.into());
         response.put_u64_le(self.position.index);
-        let added = ((response.len() - start) / WORD_BYTES) as u32;
-        let words = (&response[..]).get_u32_le() + added;
+        let words = (&response[..]).get_u32_le() + (TRAILER_BYTES / WORD_BYTES) as u32;
         (&mut response[..]).put_u32_le(words);
     }
 
@@ -48,9 +36,8 @@ impl Trailer {
         if header[FLAGS_AT] & HAS_TRAILER == 0 {
             return None;
         }
-        let report_bytes = usize::from(header[FLAGS_AT] & HAS_REPORT != 0) * REPORT_BYTES;
-        let start = body.len().checked_sub(report_bytes + TRAILER_BYTES)?;
-        let (report, mut fields) = body.split_off(start..)?.split_at(report_bytes);
+        let start = body.len().checked_sub(TRAILER_BYTES)?;
+        let mut fields = body.split_off(start..)?;
         let (cluster, shard) = (fields.get_u64_le(), fields.get_u32_le());
         let (has_state, index) = (fields.get_u32_le() != 0, fields.get_u64_le());
         Some(Self {
@@ -60,7 +47,6 @@ impl Trailer {
                 index,
             },
             has_state,
-            report: session_report::read(report),
         })
     }
 }
@@ -75,7 +61,6 @@ mod tests {
         let trailer = Trailer {
             position: "0102-3-4".parse().unwrap(),
             has_state: true,
-            report: None,
         };
         let mut response = [[1, 0, 0, 0, 8, 0, 0, 1], [9; 8]].concat();
         trailer.append_to(&mut response);
@@ -90,30 +75,5 @@ mod tests {
         assert_eq!(Trailer::split_off(header, &mut body), Some(trailer));
         assert_eq!(body, [9; 8]);
         assert_eq!(Trailer::split_off(header, &mut body), None);
-    }
-
-    #[test]
-    fn golden_bytes_of_a_report() {
-        let words = [5 << 8 | 2, -7, 8, 9].map(i64::to_le_bytes).concat();
-        let report = session_report::read(&words).unwrap();
-        assert!(report.serial == 5 && report.commits_private_state && !report.has_private_state);
-        assert_eq!(
-            (report.counts.last_insert_rowid, report.counts.changes),
-            (-7, (8, 9))
-        );
-        let trailer = Trailer {
-            position: "0102-3-4".parse().unwrap(),
-            has_state: true,
-            report: Some(report),
-        };
-        let mut response = vec![0, 0, 0, 0, 8, 0, 0, 1];
-        trailer.append_to(&mut response);
-        let (header, mut body) = response.split_first_chunk().unwrap();
-        assert_eq!(
-            (header, &body[..REPORT_BYTES]),
-            (&[7, 0, 0, 0, 8, 0, 0, 7], &words[..])
-        );
-        assert_eq!(Trailer::split_off(*header, &mut body), Some(trailer));
-        assert!(body.is_empty());
     }
 }

@@ -7,9 +7,9 @@ use ringlite_os::tls::{BlockingStream, Tls};
 use ringlite_os::transport::{Transport, set_timeout};
 use ringlite_protocol::{
     Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
-    Principal, Request, Response, Trailer, WireError, is_text_with_nul, transaction_state_of,
+    Principal, Request, Response, Trailer, WireError, is_text_with_nul,
 };
-use ringlite_types::{TransactionState, Value};
+use ringlite_types::Value;
 
 use super::error::ClientError;
 use super::success;
@@ -40,7 +40,6 @@ pub(super) struct Connection {
     end: usize,
     watch: Option<ServerWatch>,
     busy_check: Option<BusyCheck>,
-    transaction: Option<TransactionState>,
     /// The dialect that the server has confirmed.
     dialect: Dialect,
     /// The last trailer.
@@ -98,7 +97,6 @@ impl Connection {
             end: 0,
             watch: None,
             busy_check: None,
-            transaction: None,
             dialect: Dialect::Dqlite,
             trailer: None,
             failure: None,
@@ -215,11 +213,6 @@ impl Connection {
         std::mem::replace(&mut watch.sent, sent)
     }
 
-    /// The transaction state in the last response, if the server reports it.
-    pub(super) fn transaction_state(&self) -> Option<TransactionState> {
-        self.transaction
-    }
-
     /// Rejects parameters that this server would truncate.
     pub(super) fn check_parameters(&self, parameters: &[Value]) -> Result<(), ClientError> {
         match self.dialect == Dialect::Dqlite && parameters.iter().any(is_text_with_nul) {
@@ -273,7 +266,6 @@ impl Connection {
         self.fill(FRAME_HEADER_BYTES)?;
         let mut bytes = [0; FRAME_HEADER_BYTES];
         bytes.copy_from_slice(&self.received[self.start..self.start + FRAME_HEADER_BYTES]);
-        self.transaction = transaction_state_of(bytes);
         if Dialect::of_header(bytes) == Dialect::Extended {
             self.dialect = Dialect::Extended;
         }

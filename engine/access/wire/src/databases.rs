@@ -7,7 +7,6 @@ use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::{DatabaseEntry, Request, Response};
 use ringlite_types::LogIndex;
 
-use super::source_file::SourceFile;
 use super::{Client, ClientError};
 
 /// The chunk size of a restore: large enough for throughput, and small enough that another client's
@@ -16,6 +15,25 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// The expectation that an error names if a backup's chunks do not add up to its size.
 const BACKUP_BYTES: &str = "the number of bytes announced by BACKUP";
+
+/// A database file that [`Client::send_restore`] uploads, such as `ringlite::client::SourceFile`.
+pub trait RestoreSource {
+    /// The file size in bytes.
+    fn bytes(&self) -> u64;
+
+    /// Reads up to `bytes_max` bytes at `offset`. Returns `None` at the end of the file.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    fn read_chunk(&mut self, offset: u64, bytes_max: usize)
+    -> Result<Option<Vec<u8>>, ClientError>;
+
+    /// Called after the last chunk.
+    ///
+    /// # Errors
+    /// The file has been modified since it was opened.
+    fn check_is_unchanged(&self) -> Result<(), ClientError>;
+}
 
 impl Client {
     /// Creates a database with pages of `page_size` bytes, a power of two from 512 to 65536.
@@ -171,7 +189,7 @@ impl Client {
     pub fn send_restore(
         &mut self,
         database: &str,
-        file: &mut SourceFile,
+        file: &mut impl RestoreSource,
         replace: bool,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), ClientError> {

@@ -4,8 +4,9 @@
 //! because only the caller knows whether that is safe. After [`ClientError::is_not_leader`] or a
 //! lost connection, call [`Client::reconnect`].
 //!
-//! Start with [`Client`]. Applications use it through the `ringlite` crate. This crate has no
-//! stable API of its own.
+//! Start with [`Client`]. The module [`link`] turns such a connection into a link to the leader.
+//!
+//! Applications use the crates `ringlite` and `ringlite-client`. This one has no stable API.
 
 #![forbid(unsafe_code)]
 
@@ -19,27 +20,24 @@ pub mod link;
 mod members;
 mod options;
 mod reads;
-mod sessions;
-mod source_file;
 mod typed_error;
 
 use std::ops::ControlFlow;
 use std::time::Instant;
 
 use connection::Connection;
+pub use databases::RestoreSource;
 pub use error::{ClientError, TriedAddress};
-pub use interruption::QueryEnd;
 pub use options::ClientOptions;
 use ringlite_os::deadline;
 use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
 use ringlite_protocol::{
-    ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_REPORT, OPEN_TRAILER,
-    OPEN_TRANSACTION_STATE, Request, Response, ServerEntry, SessionRequest, VFS_NAME, WireError,
+    ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_NO_PROXY, OPEN_TRAILER, Request, Response,
+    ServerEntry, VFS_NAME, WireError, flags_of,
 };
 pub use ringlite_types::Executed;
-use ringlite_types::{RowBatch, TransactionState, Value, WriteTag};
-pub use source_file::SourceFile;
+use ringlite_types::{RowBatch, SessionOptions, Value};
 use typed_error::TypedFailure;
 
 /// The id of a connection's only database.
@@ -111,13 +109,7 @@ pub struct Client {
     database: Option<String>,
     options: ClientOptions,
     transport: Transport,
-    /// The transaction state in the last response, if the server reports it.
-    transaction: Option<TransactionState>,
     last_failure: Option<TypedFailure>,
-    /// The write id that precedes the current request.
-    tag: Option<WriteTag>,
-    /// Whether the server is still sending the rows of a query.
-    has_unread_rows: bool,
 }
 
 impl Client {
@@ -180,10 +172,7 @@ impl Client {
             database: None,
             options,
             transport,
-            transaction: None,
             last_failure: None,
-            tag: None,
-            has_unread_rows: false,
         };
         client.reconnect()?;
         Ok(client)
@@ -272,18 +261,25 @@ impl Client {
         self.open_with(database, 0)
     }
 
+    /// Opens a database in a session with these options.
+    #[doc(hidden)]
+    pub fn open_for(
+        &mut self,
+        options: SessionOptions,
+        database: &str,
+        create: bool,
+    ) -> Result<(), ClientError> {
+        let existing = if create { 0 } else { OPEN_EXISTING };
+        self.open_with(database, flags_of(options) | existing)
+    }
+
     fn open_with(&mut self, database: &str, flags: u64) -> Result<(), ClientError> {
         // A client that looks for the leader connects to the shard's leader itself, without a
         // proxy.
         let here = if self.leader_only { OPEN_NO_PROXY } else { 0 };
         let request = Request::Open {
             name: database.to_owned(),
-            flags: flags
-                | here
-                | OPEN_TRANSACTION_STATE
-                | OPEN_EXTENDED
-                | OPEN_TRAILER
-                | OPEN_REPORT,
+            flags: flags | here | OPEN_EXTENDED | OPEN_TRAILER,
             vfs: VFS_NAME.into(),
         };
         match self.request_about(database, &request)? {
@@ -332,10 +328,7 @@ impl Client {
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
         let response = self.send_query(sql, parameters)?;
-        match self.each_batch(response, each)? {
-            QueryEnd::Interrupted => Err(self.unexpected("ROWS", &Response::Empty)),
-            QueryEnd::Whole(()) | QueryEnd::TooLarge => Ok(()),
-        }
+        self.each_batch(response, each)
     }
 
     /// Prepares one statement.
@@ -571,21 +564,18 @@ impl Client {
         &mut self,
         first: Response,
         mut each: impl FnMut(RowBatch) -> ControlFlow<()>,
-    ) -> Result<QueryEnd<()>, ClientError> {
+    ) -> Result<(), ClientError> {
         let mut response = first;
         loop {
             let batch = match response {
                 Response::Rows(batch) => batch,
-                Response::Empty => return Ok(QueryEnd::Interrupted),
                 other => return Err(self.unexpected("ROWS", &other)),
             };
             let complete = batch.complete;
             let flow = self.run_callback(|| each(batch));
             match (complete, flow) {
-                (true, _) => return Ok(QueryEnd::Whole(())),
-                (false, ControlFlow::Break(())) => {
-                    return self.interrupt().map(|()| QueryEnd::TooLarge);
-                }
+                (true, _) => return Ok(()),
+                (false, ControlFlow::Break(())) => return self.interrupt(),
                 (false, ControlFlow::Continue(())) => response = self.receive_success()?,
             }
         }
@@ -670,11 +660,7 @@ impl Client {
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
     ) -> Result<Response, ClientError> {
-        let prefix = self.tag.map(SessionRequest::Tag).map(Request::Session);
-        let response = self.exchange_any(|out| {
-            prefix.iter().try_for_each(|prefix| prefix.encode(out))?;
-            encode(out)
-        })?;
+        let response = self.exchange_any(encode)?;
         self.success(response)
     }
 
@@ -732,7 +718,6 @@ impl Client {
     /// its two ends out of step.
     fn keep_if_usable<T>(&mut self, result: Result<T, ClientError>) -> Result<T, ClientError> {
         let connection = self.connection.as_mut();
-        self.transaction = connection.as_ref().and_then(|at| at.transaction_state());
         if let Some(failure) = connection.and_then(|at| at.failure.take()) {
             self.last_failure = Some(failure);
         }

@@ -1,5 +1,5 @@
 //! The end of a [link](ringlite_protocol::link) that sends requests to a leader. Followers and
-//! asynchronous clients share it.
+//! clients share it.
 
 mod dialer;
 mod end;
@@ -8,5 +8,5 @@ mod socket;
 
 pub use dialer::{LinkDialer, OpenedLink};
 pub use end::LinkEnd;
-pub use session::{Forwarded, LinkFailure, LinkReply, LinkSession, RunOptions};
+pub use session::{Forwarded, Job, LinkFailure, LinkReply, LinkSession, RunOptions};
 pub use socket::configure_socket;

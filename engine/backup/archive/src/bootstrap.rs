@@ -16,7 +16,6 @@ use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings
 use ringlite_object_store::{Location, Store};
 use ringlite_os::duration_units::minutes_warning;
 use ringlite_os::whole_file::WholeFile;
-use ringlite_router::Router;
 use ringlite_users::USERS_DATABASE;
 
 use crate::archive::Archive;
@@ -24,6 +23,9 @@ use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::moment::At;
 use crate::ownership::RELEASED;
+
+/// Creates the database of this name on a node, from a SQLite file.
+pub type CreateDatabase = fn(&NodeHandle, &str, &Path) -> ringlite_types::Result<()>;
 
 const RESTORING: &str = "restoring";
 /// The name of that subdirectory once it is complete.
@@ -39,7 +41,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn std::error::Error>;
 
-pub(crate) fn restore_if_new(settings: &NodeSettings) -> Result<(), NodeError> {
+pub(crate) fn restore_if_new(
+    settings: &NodeSettings,
+    create: CreateDatabase,
+) -> Result<(), NodeError> {
     let failed = |error: Failure| NodeError::Restore {
         reason: error.to_string(),
     };
@@ -58,11 +63,11 @@ pub(crate) fn restore_if_new(settings: &NodeSettings) -> Result<(), NodeError> {
             );
             Ok(())
         }
-        Some(source) => restore(settings, source).map_err(failed),
+        Some(source) => restore(settings, source, create).map_err(failed),
     }
 }
 
-fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
+fn restore(settings: &NodeSettings, source: &str, create: CreateDatabase) -> Result<(), Failure> {
     if !settings.seeds.is_empty() || settings.discover.is_some() || settings.members.len() > 1 {
         return Err(
             "--restore-from bootstraps a cluster of one: start one node with it and \
@@ -106,9 +111,8 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         ..settings.clone()
     }
     .start()?;
-    let router = Router::new(node.handle().clone());
-    let omitted = restore_databases(&archive, &databases, at.as_ref(), &router, &directory)?;
-    drop(router);
+    let create = |name: &str, file: &Path| create(node.handle(), name, file);
+    let omitted = restore_databases(&archive, &databases, at.as_ref(), create, &directory)?;
     node.stop()?;
     if !omitted.is_empty() {
         let mut file = WholeFile::create(&directory.join(OMITTED))?;
@@ -155,7 +159,7 @@ fn restore_databases(
     archive: &Archive,
     databases: &[String],
     at: Option<&At>,
-    router: &Router,
+    create: impl Fn(&str, &Path) -> ringlite_types::Result<()>,
     directory: &Path,
 ) -> Result<Vec<String>, Failure> {
     let (file, mut has_any) = (directory.join("download"), false);
@@ -163,7 +167,7 @@ fn restore_databases(
     for name in databases {
         match download(archive, name, at, &file) {
             Ok(moment) => {
-                router.restore(name, &file, false)?;
+                create(name, &file)?;
                 std::fs::remove_file(&file)?;
                 info!("restored {name} as of {moment}");
                 has_any |= name != USERS_DATABASE;

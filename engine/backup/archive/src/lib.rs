@@ -26,6 +26,7 @@ mod pages;
 mod retention_setting;
 mod verification;
 
+pub use bootstrap::CreateDatabase;
 use ringlite_node::startup::{NodeError, NodeSettings, RunningNode};
 pub use ringlite_object_store::{Location, generate_key};
 
@@ -40,9 +41,9 @@ pub use self::verification::Verified;
 ///
 /// # Errors
 /// Those of [`NodeSettings::start`], invalid backup settings, and a failed restore.
-pub fn start(settings: NodeSettings) -> Result<RunningNode, NodeError> {
+pub fn start(settings: NodeSettings, create: CreateDatabase) -> Result<RunningNode, NodeError> {
     let backup = continuous::Backup::prepare(&settings)?;
-    bootstrap::restore_if_new(&settings)?;
+    bootstrap::restore_if_new(&settings, create)?;
     let node = settings.start()?;
     bootstrap::report_omitted(node.handle());
     if let Some(backup) = backup {

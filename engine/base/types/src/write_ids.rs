@@ -47,6 +47,13 @@ impl WriteIds {
         }))
     }
 
+    /// Continues with new writer ids. The child of a fork must not use its parent's, since a leader
+    /// would take its writes for retries.
+    pub fn reseed(&self, seed: u64) {
+        self.idle().clear();
+        self.0.next_writer.store(seed, Ordering::Relaxed);
+    }
+
     /// Updates what later tags carry. Call this before publishing a new leader.
     pub fn publish(&self, position: LogPosition) {
         let shared = &self.0;

@@ -4,10 +4,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ringlite::internals::BorrowedTransaction;
-use ringlite::{Database, Position, ReadLevel, Result, RowBatch, Value};
-use ringlite_router::{Mode, NetworkSession, RESULT_BYTES_MAX, Shortcut};
-use ringlite_types::{Reply, RowLimit, SessionOptions, Source, Work};
+use ringlite_client::{Position, ReadLevel};
+use ringlite_embedded::Database;
+use ringlite_router::{BorrowedTransaction, Mode, Shortcut};
+use ringlite_session::{BlockingSession, Calls, ExclusiveSession as _, RESULT_BYTES_MAX};
+use ringlite_types::{Reply, Result, RowBatch, RowLimit, SessionOptions, Source, Value, Work};
 
 use crate::{Node, Waiting};
 
@@ -33,7 +34,7 @@ impl<T> Waited<T> {
 pub(crate) enum Backend {
     /// The connection holds the node, which keeps running for as long as it is open.
     Embedded(Database, Node),
-    Network(Box<NetworkSession>),
+    Network(BlockingSession),
 }
 
 impl fmt::Debug for Backend {
@@ -50,15 +51,14 @@ impl Backend {
                 let session = database.session().successor(adjust);
                 Self::Embedded(session.into(), node.clone())
             }
-            Self::Network(session) => Self::Network(session.successor(adjust).into()),
+            Self::Network(session) => Self::Network(session.successor(adjust)),
         }
     }
 
-    /// Makes statements fail from the loss of a transaction to its end. `is_lost`: from now on.
-    pub(crate) fn fail_after_loss(&self, is_lost: bool) {
+    pub(crate) fn calls(&self) -> &Calls {
         match self {
-            Self::Embedded(database, _) => database.session().fail_after_loss(is_lost),
-            Self::Network(session) => session.fail_after_loss(is_lost),
+            Self::Embedded(database, _) => database.session().calls(),
+            Self::Network(session) => session.calls(),
         }
     }
 
@@ -73,13 +73,6 @@ impl Backend {
         match self {
             Self::Embedded(database, _) => database.session().reset(),
             Self::Network(session) => session.reset(),
-        }
-    }
-
-    pub(crate) fn has_private_state(&self) -> bool {
-        match self {
-            Self::Embedded(database, _) => database.session().has_private_state(),
-            Self::Network(session) => session.has_private_state(),
         }
     }
 
@@ -100,13 +93,6 @@ impl Backend {
         match self {
             Self::Embedded(database, _) => database.in_transaction(),
             Self::Network(session) => session.in_transaction(),
-        }
-    }
-
-    pub(crate) fn is_aborted(&self) -> bool {
-        match self {
-            Self::Embedded(database, _) => database.session().is_aborted(),
-            Self::Network(session) => session.is_aborted(),
         }
     }
 
@@ -175,7 +161,7 @@ impl Backend {
                 Box::new(move || database.backup(path).map(drop))
             }
             Self::Network(session) => {
-                let target = Arc::clone(session.target());
+                let target = Arc::clone(session.target().expect("it has connected to a target"));
                 Box::new(move || target.backup(&path))
             }
         }

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ringlite::internals::BorrowedTransaction;
-use ringlite::rusqlite::ffi;
-use ringlite::{Position, ReadLevel, Rows, Value};
-use ringlite_embedded::{StatementKind, StatementText};
-use ringlite_router::NetworkSession;
+use ringlite_client::{Position, ReadLevel, Rows};
+use ringlite_router::BorrowedTransaction;
+use ringlite_session::BlockingSession;
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_syntax::statement_text::{first_keyword, may_leave_transaction_open};
 use ringlite_syntax::tokens::is_one_of;
-use ringlite_types::{Executed, SessionOptions, Work};
+use ringlite_types::{Executed, SessionOptions, Value, Work};
+use rusqlite::ffi;
 
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};
@@ -110,13 +110,13 @@ impl Connection {
         options: Vec<(String, String)>,
     ) -> Result<Self> {
         let target =
-            ringlite_router::Target::new(addresses, name, options).map_err(Error::misuse)?;
-        let session = NetworkSession::connect(target)?;
-        Ok(Self::new(Backend::Network(session.into())))
+            ringlite_session::Target::new(addresses, name, options).map_err(Error::misuse)?;
+        let session = BlockingSession::connect(target, ringlite_sql::is_cancelled)?;
+        Ok(Self::new(Backend::Network(session)))
     }
 
     fn new(backend: Backend) -> Self {
-        backend.fail_after_loss(false);
+        backend.calls().fail_until_end(false);
         let interrupter = Interrupter::default();
         *interrupter.statement() = Some(backend.interrupt());
         Self {
@@ -153,7 +153,7 @@ impl Connection {
     /// Ends the session and its transaction, and continues in a new one with the same PRAGMAs.
     fn replace_session(&mut self, adjust: impl FnOnce(&mut SessionOptions)) {
         (self.backend, self.is_private) = (self.backend.fork(adjust), false);
-        self.backend.fail_after_loss(false);
+        self.backend.calls().fail_until_end(false);
         *self.interrupter.statement() = Some(self.backend.interrupt());
     }
 
@@ -175,7 +175,7 @@ impl Connection {
     /// A position that includes everything that the connection has committed.
     ///
     /// # Errors
-    /// Those of [`ringlite::Database::position`].
+    /// Those of [`ringlite_embedded::Database::position`].
     pub fn position(&mut self) -> Result<Position> {
         Ok(self.backend.position()?)
     }
@@ -201,7 +201,7 @@ impl Connection {
 
     /// Whether the transaction has been lost, so that statements fail until its end.
     pub fn is_aborted(&self) -> bool {
-        self.backend.is_aborted()
+        self.backend.calls().is_aborted()
     }
 
     /// Declares that the caller ends its next transaction before it lets another thread in.
@@ -216,13 +216,13 @@ impl Connection {
 
     /// Whether it may have temporary objects or attached databases, or has lost some.
     pub fn has_private_state(&self) -> bool {
-        self.backend.has_private_state()
+        self.backend.calls().has_private_state()
     }
 
     /// Runs a statement that returns no rows.
     ///
     /// # Errors
-    /// Those of [`ringlite::Database::execute`]. Also fails for a wrong number of values.
+    /// Those of [`ringlite_embedded::Database::execute`]. Also fails for a wrong number of values.
     pub fn execute(
         &mut self,
         text: &StatementText,
@@ -277,7 +277,7 @@ impl Connection {
     /// Runs any statement, and returns all its rows.
     ///
     /// # Errors
-    /// Those of [`ringlite::Database::query_with`]. Also fails for a wrong number of values.
+    /// Those of [`ringlite_embedded::Database::query_with`]. Also fails for a wrong number of values.
     pub fn query(
         &mut self,
         text: &StatementText,
@@ -332,7 +332,7 @@ impl Connection {
                      the next statement failed: {}",
                     error.message
                 ),
-                ..ringlite::Error::OutcomeUnknown.into()
+                ..ringlite_types::Error::OutcomeUnknown.into()
             },
             _ => error,
         })
@@ -341,7 +341,7 @@ impl Connection {
     /// Begins a transaction, and waits for the write lock.
     ///
     /// # Errors
-    /// Those of [`ringlite::Database::execute`]. Also fails if a transaction is already open.
+    /// Those of [`ringlite_embedded::Database::execute`]. Also fails if a transaction is already open.
     pub fn begin(&mut self, waiting: &mut Waiting) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
@@ -369,7 +369,7 @@ impl Connection {
     /// Commits the transaction. It stays open only after a constraint violation.
     ///
     /// # Errors
-    /// Those of [`ringlite::Database::execute`]. Also fails if no transaction is open.
+    /// Those of [`ringlite_embedded::Database::execute`]. Also fails if no transaction is open.
     pub fn commit(&mut self, waiting: &mut Waiting) -> Result<()> {
         if !self.in_transaction() {
             return Err(Error::misuse("no transaction is open: begin one first"));
@@ -452,8 +452,8 @@ impl Connection {
                 // Closing the session ends any open statement and transaction.
                 let is_lost = self.in_transaction() && !ends;
                 self.replace_session(|_| {});
-                self.backend.fail_after_loss(is_lost);
-                Err(ringlite::Error::OutcomeUnknown.into())
+                self.backend.calls().fail_until_end(is_lost);
+                Err(ringlite_types::Error::OutcomeUnknown.into())
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Errors, classified by how the caller should handle them.
 
-use ringlite::NodeError;
-use ringlite::rusqlite::ffi;
+use ringlite_node::startup::NodeError;
+use rusqlite::ffi;
 
 /// The category of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,25 +58,28 @@ impl Error {
     }
 }
 
-impl From<ringlite::Error> for Error {
-    fn from(error: ringlite::Error) -> Self {
+impl From<ringlite_types::Error> for Error {
+    fn from(error: ringlite_types::Error) -> Self {
         let error = match error {
             // `SQLITE_BUSY` would make callers retry it.
-            ringlite::Error::Busy { .. } if !error.is_retryable() => ringlite::Error::Sqlite {
-                code: ffi::SQLITE_TOOBIG,
-                message: "the result is larger than 64 MiB, or than --memory allows: read it in \
+            ringlite_types::Error::Busy { .. } if !error.is_retryable() => {
+                ringlite_types::Error::Sqlite {
+                    code: ffi::SQLITE_TOOBIG,
+                    message:
+                        "the result is larger than 64 MiB, or than --memory allows: read it in \
                           parts, with LIMIT"
-                    .into(),
-            },
+                            .into(),
+                }
+            }
             error => error,
         };
         let code = error.code();
         let kind = match &error {
             // Both warn against retrying a write.
-            ringlite::Error::OutcomeUnknown | ringlite::Error::ResultLost => {
+            ringlite_types::Error::OutcomeUnknown | ringlite_types::Error::ResultLost => {
                 ErrorKind::OutcomeUnknown
             }
-            ringlite::Error::Stopped | ringlite::Error::Removed => ErrorKind::Stopped,
+            ringlite_types::Error::Stopped | ringlite_types::Error::Removed => ErrorKind::Stopped,
             _ if error.is_retryable() => ErrorKind::Retry,
             _ if error.is_constraint_violation() => ErrorKind::Constraint,
             _ if code == ffi::SQLITE_INTERRUPT => ErrorKind::Interrupted,
@@ -85,7 +88,7 @@ impl From<ringlite::Error> for Error {
         };
         let message = match &error {
             // These callers do not choose a node, so "not leader" would not help them.
-            ringlite::Error::NotLeader { .. } => {
+            ringlite_types::Error::NotLeader { .. } => {
                 "the leader has changed, or there is none, and nothing was committed: run the \
                  transaction again, and check that a majority of the nodes is running"
                     .into()
@@ -107,7 +110,7 @@ impl From<NodeError> for Error {
             NodeError::Settings { .. } => Self::misuse(message),
             NodeError::NoLeader { .. } => Self {
                 kind: ErrorKind::Retry,
-                code: ringlite::CODE_NOT_LEADER,
+                code: ringlite_types::CODE_NOT_LEADER,
                 message,
             },
             _ => Self::of_node(message),

@@ -19,6 +19,11 @@ pub use error::{Error, ErrorKind, Result};
 pub use losses::Losses;
 pub use node::Node;
 pub use process::{OfProcess, check_process};
+pub use ringlite_changes::{Change, ChangeBatch, ChangedRow, ChangedTable};
+pub use ringlite_client::{CODE_STATE_LOST, Column, Position, ReadLevel, Rows, Value};
+pub use ringlite_embedded::Changes;
+pub use ringlite_router::ChangeStart;
+pub use ringlite_sql::functions::{Aggregate, Function, FunctionResult};
 pub use settings::Settings;
 pub use waiting::Waiting;
 

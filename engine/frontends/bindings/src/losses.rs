@@ -26,7 +26,7 @@ impl Losses {
     pub fn check(&self, count_at_call: u64) -> Result<()> {
         match self.count() == count_at_call {
             true => Ok(()),
-            false => Err(ringlite_router::machine::transaction_aborted().into()),
+            false => Err(ringlite_session::machine::transaction_aborted().into()),
         }
     }
 

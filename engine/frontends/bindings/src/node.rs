@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use ringlite::{Client, ClientError, Database};
+use ringlite_client::{Client, ClientError};
+use ringlite_embedded::Database;
 use ringlite_node::replica_status;
 use ringlite_protocol::Role;
 use ringlite_protocol::status::NodeStatus;
@@ -18,7 +19,7 @@ use crate::{Error, Result, Settings, log};
 /// An embedded node. It stops when its last clone is dropped; each connection holds one.
 #[derive(Clone, Debug)]
 pub struct Node {
-    running: Arc<OfProcess<RwLock<Option<ringlite::Node>>>>,
+    running: Arc<OfProcess<RwLock<Option<ringlite_embedded::Node>>>>,
     address: Option<SocketAddr>,
 }
 
@@ -37,12 +38,12 @@ impl Node {
         })
     }
 
-    /// See [`ringlite::Node::init`].
+    /// See [`ringlite_embedded::Node::init`].
     ///
     /// # Errors
     /// The directory belongs to a node, or cannot be written.
     pub fn init(directory: &Path) -> Result<()> {
-        Ok(ringlite::Node::init(directory)?)
+        Ok(ringlite_embedded::Node::init(directory)?)
     }
 
     /// Stops the node and waits for the shutdown. Does nothing if it was already stopped.
@@ -56,7 +57,9 @@ impl Node {
             stop();
         }
         let mut running = running.write().unwrap_or_else(PoisonError::into_inner);
-        Ok(running.take().map_or(Ok(()), ringlite::Node::stop)?)
+        Ok(running
+            .take()
+            .map_or(Ok(()), ringlite_embedded::Node::stop)?)
     }
 
     /// Returns the listen address, if any.
@@ -81,7 +84,7 @@ impl Node {
                 Ok(json!(status).to_string())
             }
             Err(stopped) if node.has_stopped() => Err(stopped.into()),
-            Err(_) => Err(ringlite::Error::busy(BusyReason::Starting).into()),
+            Err(_) => Err(ringlite_types::Error::busy(BusyReason::Starting).into()),
         })
     }
 
@@ -92,7 +95,7 @@ impl Node {
     pub fn wait_for_leader(&self, timeout: Duration) -> Result<u64> {
         self.with(|node| match node.wait_for_leader(timeout) {
             Ok(leader) => Ok(leader.id.0),
-            Err(_) if node.has_stopped() => Err(ringlite::Error::Stopped.into()),
+            Err(_) if node.has_stopped() => Err(ringlite_types::Error::Stopped.into()),
             Err(error) => Err(error.into()),
         })
     }
@@ -167,14 +170,14 @@ impl Node {
     /// Opens a database, and creates it if it does not exist.
     ///
     /// # Errors
-    /// Those of [`ringlite::Node::database`].
+    /// Those of [`ringlite_embedded::Node::database`].
     pub fn database(&self, name: &str) -> Result<Database> {
         self.with(|node| Ok(node.database(name)?))
     }
 
-    fn with<T>(&self, work: impl FnOnce(&ringlite::Node) -> Result<T>) -> Result<T> {
+    fn with<T>(&self, work: impl FnOnce(&ringlite_embedded::Node) -> Result<T>) -> Result<T> {
         let running = self.running.get()?.read();
         let running = running.unwrap_or_else(PoisonError::into_inner);
-        work(running.as_ref().ok_or(ringlite::Error::Stopped)?)
+        work(running.as_ref().ok_or(ringlite_types::Error::Stopped)?)
     }
 }

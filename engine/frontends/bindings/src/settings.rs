@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use ringlite::{Function, NodeBuilder};
+use ringlite_embedded::NodeBuilder;
+use ringlite_sql::functions::Function;
 
 use crate::{Error, Result};
 
@@ -21,7 +22,7 @@ impl Settings {
     pub fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
-            builder: ringlite::Node::builder(directory),
+            builder: ringlite_embedded::Node::builder(directory),
             values: Vec::new(),
             functions: Vec::new(),
         }
@@ -34,7 +35,8 @@ impl Settings {
     /// Fails without effect if there is no such setting, or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         if name == "config" {
-            let mut builder = ringlite::Node::builder(&self.directory).config_file(value)?;
+            let mut builder =
+                ringlite_embedded::Node::builder(&self.directory).config_file(value)?;
             for (name, value) in &self.values {
                 builder = builder.set(name, value)?;
             }
@@ -52,12 +54,13 @@ impl Settings {
     }
 
     /// Starts a node. On its ports, if any, it serves the same protocols as `ringlite serve`.
-    pub(crate) fn start(&self) -> Result<ringlite::Node> {
+    pub(crate) fn start(&self) -> Result<ringlite_embedded::Node> {
         let node = (self.functions.iter().cloned())
             .fold(self.builder.clone(), NodeBuilder::function)
             .start()?;
         if self.builder.has_port() {
-            ringlite::http::serve(&node)
+            let (running, router) = node.internals();
+            ringlite_http::serve(running, router)
                 .map_err(|error| Error::of_node(format!("cannot serve HTTP: {error}")))?;
         }
         Ok(node)
@@ -80,7 +83,7 @@ mod tests {
 
     #[test]
     fn names_have_the_effect_of_the_builder_methods() {
-        let builder = ringlite::Node::builder("data");
+        let builder = ringlite_embedded::Node::builder("data");
         assert_eq!(described(&[]), Ok(format!("{builder:?}")));
         let expected = builder
             .cluster([(1, "a:1".into()), (2, "b:2".into())])

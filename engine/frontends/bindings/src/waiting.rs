@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use ringlite::internals::sql::with_cancellation;
+use ringlite_sql::with_cancellation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for an interrupted statement to end. One that waits for a leader ignores interrupts.

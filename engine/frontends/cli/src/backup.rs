@@ -6,7 +6,8 @@ use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
 use std::path::{Path, PathBuf};
 
 use ringlite_protocol::backup_head::BackupHead;
-use ringlite_wire::{Client, ClientError, ClientOptions, SourceFile};
+use ringlite_router::SourceFile;
+use ringlite_wire::{Client, ClientError, ClientOptions};
 use tempfile::TempPath;
 
 use super::output::report;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ringlite_dqlite_files::Database;
 use ringlite_os::whole_file::WholeFile;
-use ringlite_wire::SourceFile;
+use ringlite_router::SourceFile;
 
 use super::tell;
 

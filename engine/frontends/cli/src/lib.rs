@@ -219,8 +219,12 @@ impl Nodes {
         self.leader_with(ClientOptions::default())
     }
 
-    /// Finds the leader. If that takes long, it says so on a terminal: the address may be wrong.
     fn leader_with(&self, options: ClientOptions) -> Result<Client, ClientError> {
+        self.search(|| tls::connect(&self.addresses(), options))
+    }
+
+    /// Finds the leader. If that takes long, it says so on a terminal: the address may be wrong.
+    fn search<T>(&self, connect: impl FnOnce() -> T) -> T {
         let (found, is_found) = flume::bounded::<()>(0);
         let list = self.list.clone();
         std::thread::spawn(move || {
@@ -229,7 +233,7 @@ impl Nodes {
                 eprintln!("no leader found yet through {list}, still looking ...");
             }
         });
-        let client = tls::connect(&self.addresses(), options);
+        let client = connect();
         drop(found);
         client
     }

@@ -2,8 +2,9 @@
 
 use ringlite_changes::TABLE;
 use ringlite_changes::configuration::Configuration;
+use ringlite_router::SourceFile;
 use ringlite_types::Value;
-use ringlite_wire::{ClientError, SourceFile};
+use ringlite_wire::ClientError;
 use tempfile::TempPath;
 
 use super::Nodes;

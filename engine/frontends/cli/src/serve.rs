@@ -89,7 +89,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
     if let Some(address) = node.listens_at() {
         info!("listening on {address}");
     }
-    if let Err(error) = ringlite_http::serve(&node) {
+    let (running, router) = node.internals();
+    if let Err(error) = ringlite_http::serve(running, router) {
         warn!("cannot serve HTTP: {error}");
     }
     if let Some(webhook) = webhook {

@@ -12,7 +12,10 @@ mod interactive;
 mod parameters;
 mod script;
 mod session;
+mod statement_error;
+mod stop;
 mod virtual_tables;
+mod weak_reader;
 pub(crate) mod words;
 
 use std::fs::File;
@@ -24,15 +27,20 @@ use command::Next;
 use destination::Destination;
 use parameters::Parameters;
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_session::Cluster;
 use ringlite_syntax::dump_load::foreign_key_advice;
 use ringlite_types::Value;
 use ringlite_wire::{Client, ClientError, ClientOptions};
 use rustyline::error::ReadlineError;
 use session::Printed;
-pub(crate) use session::{Session, StatementError, Stop, unless_rolled_back};
+pub(crate) use session::Session;
+pub(crate) use statement_error::{StatementError, unless_rolled_back};
+pub(crate) use stop::Stop;
+use weak_reader::WeakReader;
 
 use super::output::{Format, report};
 use super::{Nodes, tls};
+use crate::FatalError;
 
 pub(super) const DEFAULT_DATABASE: &str = "main.db";
 
@@ -99,7 +107,7 @@ impl Level {
 pub(crate) enum ShellError {
     /// No leader, or the database cannot be opened.
     #[error("{0}")]
-    Connect(#[source] ClientError),
+    Connect(#[source] FatalError),
     /// A statement of a script has not worked.
     #[error(
         "{source}{}, in{}: {sql}{}",
@@ -167,18 +175,24 @@ struct Shell {
 }
 
 impl Shell {
-    fn connect(args: &ShellArgs) -> Result<Self, ClientError> {
+    fn connect(args: &ShellArgs) -> Result<Self, FatalError> {
         let (level, database) = (args.level, &args.db);
         let format = args.format.unwrap_or_else(Format::of_stdout);
+        let reading = |client| {
+            let (level, database) = (level.of_reads(), database.clone());
+            Session::reading(
+                WeakReader {
+                    client,
+                    level,
+                    database,
+                },
+                format,
+            )
+        };
         let mut session = match level {
             Level::Linearizable => open(&args.nodes, database, format)?,
-            Level::Leader => {
-                Session::reading(leader(&args.nodes)?, format, level.of_reads(), database)
-            }
-            Level::Local => {
-                let client = connect_to_any(&args.nodes.addresses())?;
-                Session::reading(client, format, level.of_reads(), database)
-            }
+            Level::Leader => reading(leader(&args.nodes)?),
+            Level::Local => reading(connect_to_any(&args.nodes.addresses())?),
         };
         session.style.escapes_formulas = args.escape_formulas;
         Ok(Self {
@@ -205,7 +219,7 @@ impl Shell {
         sql: &str,
         values: &[Value],
     ) -> Result<Printed, StatementError> {
-        let ran = self.session.run_with(sql, values, &mut self.out);
+        let ran = self.session.run(sql, values, &mut self.out);
         let ended = self.out.end_result();
         ran.and_then(|printed| Ok(ended.map(|()| printed)?))
     }
@@ -270,16 +284,18 @@ pub(crate) fn run(args: &ShellArgs) -> Result<(), ShellError> {
 }
 
 /// A session at the leader, in a database that is created on its first use.
-pub(super) fn open(nodes: &Nodes, database: &str, format: Format) -> Result<Session, ClientError> {
-    let mut client = leader(nodes)?;
-    if database == DEFAULT_DATABASE {
-        client.open(database)?;
-    } else if !client.open_existing(database)? {
-        client.open(database)?;
-        // The name may be mistyped.
-        report(format_args!("created the new database {database}"));
+pub(super) fn open(nodes: &Nodes, database: &str, format: Format) -> Result<Session, FatalError> {
+    let cluster = Cluster::new(nodes.addresses(), tls::transport(), database);
+    let mut session = Session::new(cluster, format);
+    match nodes.search(|| session.open(database == DEFAULT_DATABASE)) {
+        Err(error) if error.code() == rusqlite::ffi::SQLITE_NOTFOUND => {
+            session.open(true)?;
+            // The name may be mistyped.
+            report(format_args!("created the new database {database}"));
+        }
+        opened => opened?,
     }
-    Ok(Session::new(client, format))
+    Ok(session)
 }
 
 fn leader(nodes: &Nodes) -> Result<Client, ClientError> {

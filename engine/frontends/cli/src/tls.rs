@@ -88,20 +88,17 @@ pub(super) fn own_name() -> Option<String> {
     CLIENT_TLS.get()?.own_name()
 }
 
+/// How this process opens its connections.
+pub(super) fn transport() -> Transport {
+    Transport::new(CLIENT_TLS.get().cloned(), None)
+}
+
 /// Finds the leader through `addresses`.
 pub(super) fn connect(addresses: &[String], options: ClientOptions) -> Result<Client, ClientError> {
-    Client::dial(
-        addresses,
-        options,
-        Transport::new(CLIENT_TLS.get().cloned(), None),
-    )
+    Client::dial(addresses, options, transport())
 }
 
 /// Connects to the node at `address`.
 pub(super) fn connect_to(address: &str, options: ClientOptions) -> Result<Client, ClientError> {
-    Client::dial_to(
-        address,
-        options,
-        Transport::new(CLIENT_TLS.get().cloned(), None),
-    )
+    Client::dial_to(address, options, transport())
 }

@@ -1,11 +1,10 @@
 //! The methods of [`Statements`] on a [`Database`], where each statement is its own transaction.
 
+use ringlite_client::{Params, Row};
 use ringlite_types::{Executed, Result};
 use serde::de::DeserializeOwned;
 
 use crate::database::Database;
-use crate::params::Params;
-use crate::rows::Row;
 use crate::statements::{Prepared, Statements};
 
 impl Database {

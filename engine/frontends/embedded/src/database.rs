@@ -5,15 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
+use ringlite_client::{Params, Rows};
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_router::{InterruptHandle, Mode, NodeSession};
+use ringlite_session::ExclusiveSession as _;
 use ringlite_types::{Executed, Reply, Result, Work};
 
 use crate::on_thread::on_thread;
-use crate::params::Params;
-use crate::rows::Rows;
 
 /// A handle to a database, obtained from [`Node::database`](crate::Node::database).
 ///
@@ -129,7 +129,7 @@ impl Database {
     /// opened a transaction, which may span several calls. A call that fails rolls back any
     /// transaction that it opened.
     ///
-    /// Only a single statement can have [parameters](crate::Params), and each needs one value.
+    /// Only a single statement can have [parameters](ringlite_client::Params), and each needs one value.
     ///
     /// # Errors
     /// - SQLite's errors.

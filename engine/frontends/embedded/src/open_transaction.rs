@@ -1,13 +1,12 @@
 //! A transaction that spans several calls and awaits.
 
 use futures_lite::future::block_on;
+use ringlite_client::{Params, Row, Rows};
 use ringlite_router::{Connection, InterruptHandle, Mode, Transaction};
 use ringlite_types::{Executed, Reply, Result, Work};
 use serde::de::DeserializeOwned;
 
 use crate::database::Database;
-use crate::params::Params;
-use crate::rows::{Row, Rows};
 use crate::statements::{Prepared, Statements};
 use crate::tx::Tx;
 

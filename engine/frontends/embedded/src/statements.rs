@@ -1,10 +1,8 @@
 //! The methods that databases and transactions share.
 
+use ringlite_client::{Params, Row};
 use ringlite_types::{Executed, Result};
 use serde::de::DeserializeOwned;
-
-use super::params::Params;
-use super::rows::Row;
 
 /// Runs statements: on a [`Database`](crate::Database), or in one of its transactions.
 ///

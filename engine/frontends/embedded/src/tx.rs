@@ -3,14 +3,13 @@
 use std::fmt;
 
 use futures_lite::future::block_on;
+use ringlite_client::{Given, Params, Row, Rows};
 use ringlite_router::{Connection, Mode};
 use ringlite_sql::direct::{Direct, DirectRows};
 use ringlite_sql::{ExpectedParameters, managed_transaction_error};
 use ringlite_syntax::statement_text::ends_transaction;
 use ringlite_types::{Error, Executed, Reply, Result, Source, Value, Work};
 
-use crate::params::{Given, Params};
-use crate::rows::{Row, Rows};
 use crate::statements::{Prepared, Statements};
 
 /// The transaction that [`Database::write`](crate::Database::write) and

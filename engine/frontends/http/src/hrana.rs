@@ -23,8 +23,9 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_router::{Attempted, BatchLevel, Failure, WriteId};
+use ringlite_router::BatchLevel;
 use ringlite_runtime::executor;
+use ringlite_session::machine::{Attempted, Failure, WriteId};
 use ringlite_syntax::statement_text::{
     ends_transaction, first_keyword, is_script, is_single_select, may_commit,
 };

@@ -105,10 +105,10 @@ use hyper::header::HeaderValue;
 use placement::{Arrival, Executor, Executors};
 use queues::Queues;
 use relay::ConnectionPool;
-use ringlite_embedded::Node;
 use ringlite_node::server::logins::{Logins, Passwords};
 use ringlite_node::shard::Shard;
 use ringlite_node::startup::NodeHandle;
+use ringlite_node::startup::RunningNode;
 use ringlite_router::{BatchAdmission, BatchRunner, Router};
 use ringlite_runtime::executor::{self, Spin};
 use ringlite_types::BusyReason;
@@ -211,17 +211,9 @@ impl Http {
 
 /// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per node.
 ///
-/// ```no_run
-/// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
-/// ringlite::http::serve(&node)?;
-/// node.wait()?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-///
 /// # Errors
 /// Fails if the thread cannot be started.
-pub fn serve(node: &Node) -> std::io::Result<()> {
-    let (node, router) = node.internals();
+pub fn serve(node: &RunningNode, router: &Arc<Router>) -> std::io::Result<()> {
     let (executors, arrivals) = Executors::new();
     let cores = node.handle().cores.clone();
     let shared = Arc::new(Shared {

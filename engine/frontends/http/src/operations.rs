@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use ringlite_router::{ShardClient, WriteId};
+use ringlite_router::ShardClient;
+use ringlite_session::machine::WriteId;
 use ringlite_types::{Error, Result};
 use ringlite_users::Permissions;
 use rusqlite::ffi;

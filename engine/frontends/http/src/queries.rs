@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use hyper::header::HeaderName;
 use hyper::{Method, StatusCode, header};
-use ringlite_router::{BatchMemory, BatchResults, WriteId, errors, only_selects};
+use ringlite_router::{BatchMemory, BatchResults, errors, only_selects};
 use ringlite_runtime::executor;
+use ringlite_session::machine::WriteId;
 use ringlite_types::{Batch, BatchUse, Error, ErrorKind, StatementResult};
 use rusqlite::ffi;
 

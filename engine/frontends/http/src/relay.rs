@@ -22,9 +22,11 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
+use ringlite_node::shard::leadership::FORMER_LEADER_TIME_MAX;
 use ringlite_protocol::Principal;
-use ringlite_router::{Attempted, Failure, ShardClient};
+use ringlite_router::ShardClient;
 use ringlite_runtime::executor;
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_types::{Error, WriteTag};
 
 use super::responses::{Body, Response};
@@ -40,8 +42,6 @@ pub(super) const IN_DOUBT: &str = "leadership lost: retry with the same write id
 pub(super) const WRITE_TAG: &str = "x-ringlite-write";
 /// The header that names the user of a relayed request. It is trusted only from cluster members.
 pub(super) const FORWARDED: &str = "x-ringlite-for";
-/// How long a former leader gets to respond to a write. After a leadership transfer it always does.
-const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 /// Responses up to this size are read whole, and larger ones are streamed.
 const BUFFERED_BYTES_MAX: u64 = 32 << 10;
 /// The longest pause within a streamed response.

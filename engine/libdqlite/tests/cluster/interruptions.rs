@@ -3,8 +3,8 @@
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
-use ringlite::Client;
-use ringlite::wire::Role;
+use ringlite_client::Client;
+use ringlite_client::wire::Role;
 use ringlite_libdqlite::{ListedMember, Node};
 use ringlite_types::MemberRole;
 

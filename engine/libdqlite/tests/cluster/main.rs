@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringlite::wire::Role;
-use ringlite::{Client, ClientOptions, Value};
+use ringlite_client::wire::Role;
+use ringlite_client::{Client, ClientOptions, Value};
 use ringlite_libdqlite::{ListedMember, Node};
 use ringlite_node::local_cluster::free_addresses;
 use ringlite_types::MemberRole;
@@ -88,7 +88,7 @@ impl Member {
 /// Retries a request on the leader of the running members.
 fn on_leader<T>(
     members: &[Member],
-    request: impl Fn(&mut Client) -> Result<T, ringlite::ClientError>,
+    request: impl Fn(&mut Client) -> Result<T, ringlite_client::ClientError>,
 ) -> T {
     let running = members.iter().filter(|member| member.node.is_some());
     let addresses: Vec<_> = running.map(|member| member.address.clone()).collect();

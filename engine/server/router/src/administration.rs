@@ -8,13 +8,13 @@ use futures_lite::future::block_on;
 use ringlite_replica::RESTORE_CHUNK_BYTES_MAX;
 use ringlite_replica::request::{Admin, Request};
 use ringlite_types::{Error, Result, SessionOptions};
-use ringlite_wire::{Client, ClientError, ClientOptions, SourceFile};
+use ringlite_wire::{Client, ClientError, ClientOptions, RestoreSource as _};
 use rusqlite::ffi;
 
-use crate::WatchedDatabase;
 use crate::local_session::LocalSession;
 use crate::router::{Router, on_leader};
 use crate::shard_client::ShardClient;
+use crate::{SourceFile, WatchedDatabase};
 
 impl Router {
     /// Sends a request about the members to the leader, which may be this node.
@@ -71,7 +71,7 @@ impl Router {
         let file = RefCell::new(copy.unwrap_or(file));
         let local = || restore_locally(shard, name, &mut file.borrow_mut(), replace);
         on_leader(shard, true, local, |leader| {
-            leader.send_restore(name, &mut file.borrow_mut(), replace, |_, _| {})?;
+            leader.send_restore(name, &mut *file.borrow_mut(), replace, |_, _| {})?;
             leader.finish_restore()
         })
     }

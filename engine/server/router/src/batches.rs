@@ -22,6 +22,7 @@ use ringlite_node::shard::Shard;
 use ringlite_os::lock;
 use ringlite_replica::request::Request;
 use ringlite_runtime::executor;
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
 use ringlite_types::{
     Account, Batch, BatchUse, Error, MemoryMeter, Nanoseconds, Reply, Result, SessionOptions,
@@ -32,7 +33,6 @@ use rusqlite::ffi;
 pub use streams::StreamSession;
 
 use crate::local_session::LocalSession;
-use crate::machine::{Attempted, Failure};
 use crate::router::Router;
 use crate::shard_client::ShardClient;
 

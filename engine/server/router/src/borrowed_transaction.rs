@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use futures_lite::future::block_on;
 use ringlite_replica::request::Replied;
+use ringlite_session::machine::{ClientMachine, Destination};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{Error, Executed, Result, TransactionState, Value};
 
 use crate::local_session::PendingReply;
-use crate::machine::{ClientMachine, Destination};
 use crate::session::NodeSession;
 
 /// The session's SQLite connection. Its other requests wait until [`BorrowedTransaction::finish`].

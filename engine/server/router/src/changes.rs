@@ -15,6 +15,8 @@ use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::shard::watches::{Rise, Watcher};
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_session::machine::{LEADER_TIMEOUT, WriteId};
+use ringlite_session::workers;
 use ringlite_sql::memory::{Reservation, reading_committed};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{BusyReason, Error, Result, SessionId};
@@ -22,10 +24,8 @@ use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
 use self::reading::{Reading, foreign_cursor};
-use crate::machine::{LEADER_TIMEOUT, WriteId};
 use crate::route::Route;
 use crate::shard_client::ShardClient;
-use crate::workers;
 
 /// SQLite's limit for the values of one row.
 const ROW_BYTES_MAX: u64 = 64 << 20;

@@ -10,19 +10,20 @@ use std::sync::Arc;
 use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_session::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
+use ringlite_session::workers;
 use ringlite_sql::direct::Direct;
 use ringlite_types::Error;
 use ringlite_types::pragmas::Settings;
 
 use crate::cancellation::{CancelOnDrop, Cancellation};
 use crate::local_session::PendingReply;
-use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
+use crate::mode::Mode;
 use crate::read_transaction::ReadTransaction;
 use crate::reads::Need;
 use crate::route::Route;
 use crate::session::NodeSession;
 use crate::transaction::Transaction;
-use crate::workers::{self, Mode};
 use crate::write_queue::WritePermit;
 
 /// Where the statements of a closure run.

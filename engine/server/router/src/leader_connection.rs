@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringlite_node::shard::leadership::FORMER_LEADER_TIME_MAX;
 use ringlite_node::shard::readers::Readers;
 use ringlite_os::transport::Transport;
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_wire::{Client, ClientError, ClientOptions};
 
-use crate::machine::{Attempted, Failure};
-
-/// How long to wait for a response from a former leader. After a leadership transfer one comes.
-const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(2);
 /// How often to check whether a silent node is still the leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leader may be silent beyond the statement timeout.

@@ -12,9 +12,9 @@ use ringlite_os::lock;
 use ringlite_sql::direct::only_reads;
 use ringlite_types::{Error, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 
+use crate::mode::Mode;
 use crate::session::NodeSession;
 use crate::transaction::Transaction;
-use crate::workers::Mode;
 
 const BATCH_BYTES: usize = 64 << 10;
 /// Rows are fetched this far ahead of their consumer. The leader closes a connection that is read

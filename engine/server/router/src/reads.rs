@@ -7,19 +7,17 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
+use ringlite_session::RESULT_BYTES_MAX;
+use ringlite_session::machine::TransactionStatus;
 use ringlite_sql::reader;
 use ringlite_syntax::statement_text::starts_as_query;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{LogIndex, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
 
 use crate::closures::Connection;
-use crate::machine::TransactionStatus;
+use crate::mode::Mode;
 use crate::session::NodeSession;
 use crate::shortcut::Shortcut;
-use crate::workers::Mode;
-
-/// The limit for the result of one query outside a transaction.
-pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// What a read requires of this node's copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use ringlite_session::machine::{Attempted, Leadership, Retry, WriteId};
 use ringlite_types::{Result, WriteTag};
 
-use crate::machine::{Attempted, Leadership, Retry, WriteId};
 use crate::shard_client::ShardClient;
 
 /// What the owner of a [`Route`] does next.

@@ -8,17 +8,16 @@ use ringlite_node::startup::NodeHandle;
 use ringlite_os::whole_file::WholeFile;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_replica::request::{Admin, Request};
+use ringlite_session::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use ringlite_types::{Error, Result, SessionOptions, shard_of};
 use ringlite_vfs::PageSize;
 use ringlite_wire::{Client, ClientError};
 use rusqlite::ffi;
 
 use crate::local_session::LocalSession;
-use crate::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use crate::route::{Route, Step};
 use crate::session::NodeSession;
 use crate::shard_client::ShardClient;
-use crate::wire_session::has_not_run;
 
 /// The session layer of one node. It does not keep the node running.
 pub struct Router {
@@ -201,4 +200,9 @@ pub(crate) fn on_leader<T>(
             return result;
         }
     }
+}
+
+/// Whether an error that ends the session shows that the request had no effect.
+fn has_not_run(error: &ClientError) -> bool {
+    error.is_not_leader() || matches!(error, ClientError::NotConnected { .. })
 }

@@ -1,27 +1,26 @@
 //! A stateful session that follows the leader: on this node's shard while it leads, and otherwise
 //! on the leader's.
 
+mod exclusive;
 pub(crate) mod transport;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use async_lock::Semaphore;
+use ringlite_session::machine::{
+    AfterLoss, Call, Carryover, ClientMachine, Failure, LEADER_TIMEOUT, WriteId,
+};
+use ringlite_session::{Calls, RemoteSession, Scope};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
 
 use self::transport::{LocalState, ViaNode};
-use crate::calls::Calls;
 use crate::changes::WatchedDatabase;
 use crate::local_session::LocalSession;
-use crate::machine::{
-    AfterLoss, Call, Carryover, ClientMachine, Failure, LEADER_TIMEOUT, TransactionStatus, WriteId,
-};
-use crate::remote_session::{RemoteSession, Upstream};
+use crate::mode::Mode;
 use crate::route::{Route, Step};
-use crate::scope::Scope;
 use crate::shard_client::{READ_CLOSURES_MAX, ShardClient};
-use crate::workers::Mode;
 use crate::write_queue::WriteQueue;
 
 /// One has the write lock, and the others wait for it on the leader.
@@ -96,7 +95,7 @@ impl NodeSession {
         let scope = Arc::new(scope);
         Self {
             local: Arc::new(LocalSession::new(shard, scope.options)),
-            remote: RemoteSession::new(Upstream::Shard(Arc::clone(shard)), &scope),
+            remote: RemoteSession::new(Arc::<ShardClient>::clone(shard), &scope),
             writers: WriteQueue::new(shard, &scope),
             calls: Arc::new(Calls::new(settings, after_loss)),
             local_state: LocalState::default(),
@@ -142,7 +141,7 @@ impl NodeSession {
                     opened.map_err(Failure::of_open)
                 }
                 Step::Local => continue,
-                Step::Leader => self.remote.create().await,
+                Step::Leader => self.remote.open(true).await,
                 Step::Wait(time) => {
                     self.shard().pause(time).await;
                     continue;
@@ -261,22 +260,6 @@ impl NodeSession {
     /// Its database, for a consumer of changes.
     pub fn watch(&self) -> WatchedDatabase {
         WatchedDatabase::new(self.shard(), self.database())
-    }
-
-    /// Whether the caller has a transaction to end, as far as the returned results show.
-    pub fn in_transaction(&self) -> bool {
-        (self.calls).in_transaction(|| self.local.in_transaction() || self.remote.in_transaction())
-    }
-
-    /// Makes all calls fail after the loss of a transaction, up to its `ROLLBACK` or `COMMIT`.
-    /// `is_lost`: that applies already, because the session replaces one that had a transaction.
-    pub fn fail_after_loss(&self, is_lost: bool) {
-        self.calls.fail_until_end(is_lost);
-    }
-
-    /// Whether calls fail because their transaction has been lost.
-    pub fn is_aborted(&self) -> bool {
-        self.calls.transaction() == TransactionStatus::Aborted
     }
 
     /// A handle that cancels its statements.

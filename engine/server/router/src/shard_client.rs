@@ -15,10 +15,11 @@ use ringlite_os::transport::Transport;
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_replica::Status;
 use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_session::{Upstream, machine};
 use ringlite_types::{Error, LogIndex, Result, SessionId, WriteIds};
+use ringlite_wire::link::{Job, LinkEnd};
 
 use crate::leader_connection::LeaderDialer;
-use crate::machine;
 
 /// Chunks of a backup between the shard and their consumer.
 const CHUNKS_IN_FLIGHT: usize = 2;
@@ -35,6 +36,16 @@ pub struct ShardClient {
     pub(crate) cores: WorkerCores,
     /// Shared by all shards of the node.
     session_ids: Arc<AtomicU64>,
+}
+
+impl Upstream for ShardClient {
+    fn link(&self) -> Option<Arc<dyn LinkEnd>> {
+        Some(ShardClient::link(self)?)
+    }
+
+    fn offload(&self, job: Job) {
+        self.cores.spawn(job);
+    }
 }
 
 impl ShardClient {

@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use ringlite_os::lock;
 use ringlite_replica::request::Outcome;
+use ringlite_session::Scope;
+use ringlite_session::machine::{
+    Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId,
+};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Error, Reply, Result, SessionOptions, Work, WriteTag};
 
 use crate::local_session::PendingReply;
-use crate::machine::{Attempted, Call, Destination, Failure, LEADER_TIMEOUT, Retry, WriteId};
+use crate::mode::Mode;
 use crate::route::Route;
-use crate::scope::Scope;
 use crate::session::NodeSession;
 use crate::shortcut::Shortcut;
-use crate::workers::Mode;
 
 const BEGIN_WRITE: &str = "BEGIN IMMEDIATE";
 const BEGIN_READ: &str = "PRAGMA query_only = ON; BEGIN";

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use ringlite_node::shard::pending_requests::SharedReply;
 use ringlite_os::lock;
+use ringlite_session::Scope;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{Error, Result, SessionOptions};
 
 use crate::local_session::{LocalSession, PendingConnection, PendingReply};
-use crate::scope::Scope;
 use crate::shard_client::ShardClient;
 
 /// How long threads may pass a connection on. Other writers wait for that long.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_router::RecordedSettings;
+use ringlite_session::machine::RecordedSettings;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{CODE_STATE_LOST, Value};
 use sqlx_core::Error;

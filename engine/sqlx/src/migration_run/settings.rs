@@ -53,7 +53,7 @@ impl SavedSettings {
             return Ok(());
         }
         // No PRAGMA returns foreign keys to their default, so a new session is better.
-        if !session.in_transaction() && !session.backend().session.has_private_state() {
+        if !session.in_transaction() && !session.backend().session.calls().has_private_state() {
             session.replace(self.chosen);
             return Ok(());
         }

@@ -7,13 +7,15 @@ use ringlite_os::lock;
 use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus, decode_reply};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience};
 use ringlite_protocol::{BODY_BYTES_MAX, OPEN_DECLARED_TYPES};
-use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_types::{Error, Reply, TransactionState, Work, WriteTag};
 use rusqlite::ffi;
 
 use super::LinkEnd;
 
-/// A larger response is decoded on the blocking pool.
+/// Blocking work.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// A larger response is decoded in a [`Job`].
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Any thread may use it. Requests run in the order of their submission, without waiting for each
@@ -234,11 +236,11 @@ impl Drop for LinkSession {
 }
 
 impl Forwarded {
-    /// Waits for the leader's reply. A large one is decoded on a thread that uses `cores`.
+    /// Waits for the leader's reply. A large one is decoded by a job that `offload` runs.
     ///
     /// # Errors
     /// There is none.
-    pub async fn reply(&self, cores: &WorkerCores) -> Result<LinkReply, LinkFailure> {
+    pub async fn reply(&self, offload: impl FnOnce(Job)) -> Result<LinkReply, LinkFailure> {
         let (mut chunks, mut bytes) = (Vec::<Bytes>::with_capacity(2), 0);
         let broken = |broken| failure_of(&*self.connection, broken);
         while let Some(chunk) = self.call.next_chunk().await.map_err(broken)? {
@@ -252,9 +254,12 @@ impl Forwarded {
             let reply = decode_reply(&response[status.bytes()..], declares_types)?;
             Some((status, reply))
         };
-        let decoded = match bytes <= INLINE_BYTES_MAX {
-            true => decode(),
-            false => cores.unblock(decode).await,
+        let decoded = if bytes <= INLINE_BYTES_MAX {
+            decode()
+        } else {
+            let (sender, decoded) = flume::bounded(1);
+            offload(Box::new(move || drop(sender.send(decode()))));
+            decoded.recv_async().await.ok().flatten()
         };
         let decoded = decoded.ok_or(LinkFailure::Lost)?;
         if let (

@@ -4,6 +4,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
 use super::files::Tls;
 use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, TlsState};
 use crate::lock;
@@ -77,6 +79,12 @@ impl BlockingStream {
         self.socket.set_nonblocking(false).is_ok() && is_silent
     }
 
+    /// Whether the socket has bytes or an error, or has been closed. It does not wait.
+    pub fn is_readable(&self) -> bool {
+        let mut socket = [PollFd::new(&self.socket, PollFlags::IN)];
+        poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
     fn receive(&self, into: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &self.session else {
             return (&self.socket).read(into);
@@ -101,23 +109,39 @@ fn read_some(mut socket: &TcpStream) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-impl Read for BlockingStream {
+impl Read for &BlockingStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.receive(into)
     }
 }
 
-impl Write for BlockingStream {
+impl Write for &BlockingStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(session) = &self.session else {
-            return self.socket.write(bytes);
+            return (&self.socket).write(bytes);
         };
         let chunk = &bytes[..bytes.len().min(ENCRYPT_CHUNK_BYTES)];
         // The lock is held until everything is sent, which keeps the records in order.
         let mut session = lock(session);
         let encrypted = session.encrypt(chunk)?;
-        self.socket.write_all(&encrypted)?;
+        (&self.socket).write_all(&encrypted)?;
         Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for BlockingStream {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        (&*self).read(into)
+    }
+}
+
+impl Write for BlockingStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&*self).write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -100,6 +100,16 @@ impl WorkerCores {
         blocking::unblock(work).await
     }
 
+    /// Like [`WorkerCores::unblock`], for work that nobody awaits.
+    pub fn spawn(&self, work: impl FnOnce() + Send + 'static) {
+        let cores = self.clone();
+        let work = move || {
+            let _logs = cores.move_thread();
+            work();
+        };
+        blocking::unblock(work).detach();
+    }
+
     /// The `allowed` cores without those of the shards, or all of them if none would remain.
     /// `allowed` is the affinity of an unpinned thread of this process, or `None` if that is
     /// unknown.

@@ -1,8 +1,7 @@
 //! Queries whose rows are fetched in batches, so that their size is not limited.
 
-use ringlite::{RowBatch, Value};
-use ringlite_embedded::StatementText;
-use ringlite_types::{Reply, RowLimit, Source, Work};
+use ringlite_syntax::statement_kind::StatementText;
+use ringlite_types::{Reply, RowBatch, RowLimit, Source, Value, Work};
 
 use super::{Connection, check_count};
 use crate::{Error, Result, Waiting};

@@ -1,8 +1,9 @@
 //! Inserts imported rows with multi-row statements.
 
+use std::sync::Arc;
+
 use ringlite_syntax::literal::quoted;
 use ringlite_types::Value;
-use ringlite_wire::PreparedStatement;
 
 use super::options::Options;
 use super::source::Source;
@@ -75,7 +76,7 @@ pub(super) fn all(
         lines: Vec::new(),
         bytes: 0,
         inserted: 0,
-        prepared: None,
+        statement: None,
     };
     writer.begin()?;
     let mut write = || {
@@ -109,9 +110,7 @@ pub(super) fn all(
     };
     let written = write();
     if written.is_err() {
-        // In this order, because a FINALIZE succeeds even after the leader has rolled back.
-        let rolled_back = writer.roll_back();
-        rolled_back.and(writer.forget_statement())?;
+        writer.roll_back()?;
     }
     written
 }
@@ -141,7 +140,7 @@ struct Writer<'a> {
     /// How many rows SQLite has counted as inserted.
     inserted: u64,
     /// The last statement, with its number of rows.
-    prepared: Option<(usize, PreparedStatement)>,
+    statement: Option<(usize, Arc<str>)>,
 }
 
 impl Writer<'_> {
@@ -159,8 +158,6 @@ impl Writer<'_> {
     fn commit(&mut self) -> Result<()> {
         self.send()?;
         self.session.stop.check()?;
-        // The next transaction may be with another leader, which does not know it.
-        self.forget_statement()?;
         match self.is_nested {
             true => self.session.execute(&format!("RELEASE {SAVEPOINT}"))?,
             false => self.session.execute("COMMIT")?,
@@ -221,27 +218,16 @@ impl Writer<'_> {
 
     fn execute(&mut self, values: &[Value]) -> std::result::Result<(), StatementError> {
         let row_count = values.len() / self.width;
-        let statement = match self.prepared.take_if(|(known, _)| *known == row_count) {
-            Some((_, statement)) => statement,
-            None => {
-                self.forget_statement()?;
-                let row = format!("({})", vec!["?"; self.width].join(","));
-                let sql = format!("{}{}", self.insert, vec![row; row_count].join(", "));
-                self.session.ask_once(|client| client.prepare(&sql))?
-            }
-        };
+        self.statement.take_if(|(known, _)| *known != row_count);
+        let (_, sql) = self.statement.get_or_insert_with(|| {
+            let row = format!("({})", vec!["?"; self.width].join(","));
+            let sql = format!("{}{}", self.insert, vec![row; row_count].join(", "));
+            (row_count, sql.into())
+        });
         let done = self
             .session
-            .ask_until_stopped(|client| client.execute_prepared(&statement, values));
-        self.prepared = Some((row_count, statement));
+            .write_until_stopped(Arc::clone(sql), values.to_vec());
         self.inserted += done?.changes;
-        Ok(())
-    }
-
-    fn forget_statement(&mut self) -> std::result::Result<(), StatementError> {
-        if let Some((_, statement)) = self.prepared.take() {
-            unless_rolled_back(self.session.ask_once(|client| client.finalize(statement)))?;
-        }
         Ok(())
     }
 }

@@ -11,12 +11,13 @@ use ringlite_syntax::literal::{like_any, text_literal};
 use ringlite_types::{RowBatch, Value};
 use ringlite_wire::Client;
 
-use super::session::{Session, StatementError};
+use super::session::Session;
 use super::{Level, Shell, ShellError, dump, script, words};
 use crate::backup::{self, BackupArgs, RestoreArgs};
 use crate::cluster::print_databases;
 use crate::import::{self, ImportError};
 use crate::output::{Format, print_json, print_table};
+use crate::shell::statement_error::StatementError;
 use crate::status::print_status;
 
 /// How deep files may read other files.
@@ -147,7 +148,7 @@ impl Shell {
                 style.separator = Some(words::unescaped(text));
             }
             ("timer", [switch]) => self.has_timer = Some(is_on(switch)?),
-            ("reset", []) => self.session.reset()?,
+            ("reset", []) => self.session.reset(),
             ("output", [] | ["stdout"]) => self.out.set_stdout()?,
             ("output" | "once", [path]) if !path.starts_with('-') => {
                 let set = self.out.set_file(file_name(path)?, name == "once");
@@ -214,7 +215,8 @@ impl Shell {
             true,
         ))?;
         // The session has ended with the database that it was in.
-        Ok(self.session.reconnect()?)
+        self.session.reopen();
+        Ok(())
     }
 
     /// Runs what is in a file, up to the first error.
@@ -379,7 +381,8 @@ fn print_lines(out: &mut impl Write, batch: &RowBatch, end: &str) -> io::Result<
 }
 
 fn print_cluster(session: &mut Session, out: &mut impl Write) -> Result<(), CommandError> {
-    let servers = session.ask(Client::cluster)?;
+    let (servers, leader) =
+        session.ask(|client| Ok((client.cluster()?, client.address().to_owned())))?;
     if session.style.format == Format::Json {
         let servers: Vec<serde_json::Value> = servers
             .iter()
@@ -391,7 +394,6 @@ fn print_cluster(session: &mut Session, out: &mut impl Write) -> Result<(), Comm
             .collect();
         return Ok(print_json(out, &servers.into())?);
     }
-    let leader = session.address();
     let rows = servers.iter().map(|server| {
         let mark = if server.address == leader {
             " (leader)"

@@ -1,12 +1,12 @@
 //! `.dump`: the open database as SQL text.
 
 use std::io::{self, Write};
-use std::ops::ControlFlow;
 
 use ringlite_syntax::dump::{self, Snapshot};
 use ringlite_types::RowBatch;
 
-use super::session::{Session, StatementError};
+use super::session::Session;
+use crate::shell::statement_error::StatementError;
 
 /// The transaction that all of it is read in.
 const SAVEPOINT: &str = "ringlite_dump";
@@ -20,16 +20,10 @@ pub(super) fn dump(
     session.execute(&format!("SAVEPOINT {SAVEPOINT}"))?;
     let dumped = dump::dump(session, patterns, out);
     let release = format!("RELEASE {SAVEPOINT}");
-    let released = session.ask_once(|client| client.execute(&release, &[]));
+    let released = session.execute(&release);
     match released {
         Err(loss @ StatementError::RolledBack(_)) => Err(loss),
-        released => dumped.and(released.map(drop)),
-    }
-}
-
-impl From<io::Error> for StatementError {
-    fn from(error: io::Error) -> Self {
-        Self::Output(error)
+        released => dumped.and(released),
     }
 }
 
@@ -41,7 +35,7 @@ impl Snapshot for Session {
     }
 
     fn query(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
-        self.ask_once(|client| client.query(sql, &[]))
+        self.rows(sql)
     }
 
     fn query_each(
@@ -49,16 +43,9 @@ impl Snapshot for Session {
         sql: &str,
         take: &mut dyn FnMut(&RowBatch) -> io::Result<()>,
     ) -> Result<(), StatementError> {
-        let (mut taken, stop) = (Ok(()), self.stop.clone());
-        self.ask_once(|client| {
-            client.query_each(sql, &[], |batch| {
-                taken = stop.check().and_then(|()| Ok(take(&batch)?));
-                match taken {
-                    Ok(()) => ControlFlow::Continue(()),
-                    Err(_) => ControlFlow::Break(()),
-                }
-            })
-        })?;
-        taken
+        let stop = self.stop.clone();
+        Session::query_each(self, sql, &[], |batch| {
+            stop.check().and_then(|()| Ok(take(&batch)?))
+        })
     }
 }

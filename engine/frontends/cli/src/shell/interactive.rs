@@ -7,8 +7,8 @@ use std::mem::take;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use ringlite_embedded::{StatementKind, StatementText};
 use ringlite_syntax::script::Script;
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_types::Value;
 use rustix::termios::{QueueSelector, tcflush};
 use rustyline::config::Configurer as _;
@@ -17,9 +17,10 @@ use rustyline::history::FileHistory;
 use rustyline::{ColorMode, CompletionType, Config};
 
 use super::editor::Assistant;
-use super::session::{Printed, Session, StatementError, unless_rolled_back};
+use super::session::{Printed, Session};
 use super::{Shell, ShellError, command};
 use crate::output::report;
+use crate::shell::statement_error::{StatementError, unless_rolled_back};
 use crate::{rows, tell};
 
 type Editor = rustyline::Editor<Assistant, FileHistory>;
@@ -71,7 +72,7 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
     let mut entry = String::new();
     loop {
         let (session, database) = (&shell.session, &shell.database);
-        editor.set_helper(Some(Assistant::new(session.address(), database, &entry)));
+        editor.set_helper(Some(Assistant::new(&session.address(), database, &entry)));
         let prompt = prompt(database, session.in_transaction(), script.is_pending());
         let line = match editor.readline(&prompt) {
             Ok(line) => line,
@@ -167,7 +168,7 @@ fn changes(session: &mut Session, sql: &str) -> Result<Option<u64>, StatementErr
     if !matches!(kind, Ok(StatementKind::Insert | StatementKind::Change)) {
         return Ok(None);
     }
-    let answer = session.ask_once(|client| client.query("SELECT changes()", &[]));
+    let answer = session.rows("SELECT changes()");
     let values = unless_rolled_back(answer)?.map(|batch| batch.rows.concat());
     Ok(match values.as_deref() {
         Some([Value::Integer(count)]) => u64::try_from(*count).ok(),

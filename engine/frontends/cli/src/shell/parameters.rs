@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use ringlite_embedded::StatementText;
+use ringlite_syntax::statement_kind::StatementText;
 use ringlite_syntax::tokens::tokens;
 use ringlite_types::Value;
 use ringlite_wire::ClientError;
 
 use super::command::CommandError;
-use super::session::{Session, StatementError};
+use super::session::Session;
 use crate::results::literal;
+use crate::shell::statement_error::StatementError;
 
 /// Each value, by its name with the prefix.
 #[derive(Default)]

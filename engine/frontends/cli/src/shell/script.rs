@@ -14,10 +14,10 @@ use ringlite_syntax::tokens::tokens;
 use ringlite_types::Value;
 
 use super::command::{self, Next};
-use super::session::StatementError;
 use super::{Shell, ShellError, virtual_tables};
 use crate::progress::Progress;
 use crate::script_file;
+use crate::shell::statement_error::StatementError;
 
 /// INSERTs go together up to this length.
 const TOGETHER_BYTES: usize = 256 << 10;
@@ -193,15 +193,15 @@ impl Run<'_> {
             };
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;
-            let Err(error) = session.ask_until_stopped(|client| client.execute(&all, &[])) else {
+            let Err(error) = session.write_until_stopped(all, Vec::new()) else {
                 return Ok(());
             };
-            let undo = format!("ROLLBACK TO {SAVEPOINT}; RELEASE {SAVEPOINT}");
-            let undone = (session.in_transaction())
-                .then(|| session.ask_once(|client| client.execute(&undo, &[])));
+            let is_open = session.in_transaction();
+            let mut undo = |verb| session.execute(&format!("{verb} {SAVEPOINT}"));
+            let undone = is_open.then(|| undo("ROLLBACK TO").and_then(|()| undo("RELEASE")));
             let (is_undone, error) = match undone {
                 Some(Err(loss @ StatementError::RolledBack(_))) => (false, loss),
-                undone => (matches!(undone, Some(Ok(_))), error),
+                undone => (matches!(undone, Some(Ok(()))), error),
             };
             if !is_undone || !error.is_of_statement() {
                 let which = format!("one of {} statements from {first}", inserts.len());

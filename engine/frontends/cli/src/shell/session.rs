@@ -1,66 +1,26 @@
-//! Statements on a connection that follows the leader.
+//! The shell's statements, in a session that follows the leader.
 
 use std::io::{self, Write};
-use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_protocol::read_level::ReadLevel;
-use ringlite_router::{ClientSession, RequestFailure};
-use ringlite_syntax::statement_text::may_return_written;
-use ringlite_types::{CODE_STATE_LOST, RowBatch, Value};
+use ringlite_session::{BlockingSession, Cluster};
+use ringlite_syntax::statement_text::is_single_read;
+use ringlite_types::{
+    Error, Executed, Reply, RowBatch, RowLimit, SessionOptions, Source, Value, Work,
+};
 use ringlite_wire::interrupter::Interrupter;
 use ringlite_wire::{Client, ClientError};
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::Signals;
 
+use super::statement_error::{StatementError, failure};
+use super::stop::Stop;
+use super::weak_reader::WeakReader;
 use crate::INTERRUPTED_STATUS;
 use crate::output::Format;
 use crate::results::{ResultPrinter, Style};
 
-/// How often a statement that surely did not run is sent to the next leader.
-const ATTEMPTS_MAX: usize = 4;
-
-/// Why a statement has not done what it should.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StatementError {
-    /// The statement failed. It has changed nothing.
-    #[error(transparent)]
-    Failed(ClientError),
-    /// The transaction that it was in is gone.
-    #[error("the transaction was rolled back{advice} ({0})", advice = advice_after_rollback(.0))]
-    RolledBack(#[source] ClientError),
-    /// The statement may have been committed, or not.
-    #[error(
-        "the connection was lost while the statement ran: its outcome is unknown, check the data \
-         before running it again ({0})"
-    )]
-    OutcomeUnknown(#[source] ClientError),
-    /// Rows had been printed when the connection was lost.
-    #[error("the connection was lost while receiving the result: it is incomplete ({0})")]
-    Incomplete(#[source] ClientError),
-    /// A statement that writes and returns rows was interrupted when it had written everything.
-    #[error("interrupted while receiving the result: the statement's changes remain in effect")]
-    InterruptedWithinRows,
-    /// Ctrl-c has come between two statements.
-    #[error("interrupted")]
-    Stopped,
-    /// The result cannot be printed.
-    #[error("cannot write the result: {0}")]
-    Output(#[source] io::Error),
-}
-
-impl From<RequestFailure> for StatementError {
-    fn from(failure: RequestFailure) -> Self {
-        match failure {
-            RequestFailure::NotExecuted(error) | RequestFailure::Failed(error) => {
-                Self::Failed(error)
-            }
-            RequestFailure::RolledBack(error) => Self::RolledBack(error),
-            RequestFailure::Unknown(error) => Self::OutcomeUnknown(error),
-        }
-    }
-}
+const BATCH_BYTES: usize = 256 << 10;
 
 /// What a statement has printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,67 +31,54 @@ pub(crate) struct Printed {
     pub(super) row_count: u64,
 }
 
-/// Whether ctrl-c has come since the last line was typed.
-#[derive(Clone, Default)]
-pub(crate) struct Stop(Arc<AtomicBool>);
-
-impl Stop {
-    /// Returns whether it was asked before.
-    pub(super) fn set(&self, is_asked: bool) -> bool {
-        self.0.swap(is_asked, Ordering::Relaxed)
-    }
-
-    pub(crate) fn check(&self) -> Result<(), StatementError> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Err(StatementError::Stopped),
-            false => Ok(()),
-        }
-    }
-
-    /// Returns a test for a Ctrl-C after this call. An earlier one must not cancel the cleanup.
-    fn watch(&self) -> impl Fn() -> bool + Send + use<> {
-        let (stop, was_set) = (self.clone(), self.check().is_err());
-        move || !was_set && stop.check().is_err()
-    }
-}
-
-/// A session at the leader, and how it prints.
+/// Where statements run, and how their results are printed.
 pub(crate) struct Session {
-    client: Client,
-    state: ClientSession,
-    /// Stops the statement that runs, from another thread.
-    pub(super) interrupter: Arc<Interrupter>,
+    server: Server,
+    /// Stops a weak read, from another thread. A session on the leader polls `stop` instead.
+    interrupter: Arc<Interrupter>,
     /// How results are printed.
     pub(super) style: Style,
     /// Ends work of many statements before its next one.
     pub(crate) stop: Stop,
-    /// At a level below `linearizable`: the level and the database.
-    reads: Option<(ReadLevel, String)>,
+}
+
+enum Server {
+    Leader(BlockingSession),
+    Reader(Box<WeakReader>),
 }
 
 impl Session {
-    pub(crate) fn new(client: Client, format: Format) -> Self {
-        Self {
-            client,
-            state: ClientSession::default(),
-            interrupter: Arc::default(),
-            style: format.into(),
-            stop: Stop::default(),
-            reads: None,
-        }
+    /// A session on the leader. It connects at [`Session::open`].
+    pub(super) fn new(cluster: Cluster, format: Format) -> Self {
+        let options = SessionOptions {
+            repeats_reads: true,
+            ..SessionOptions::default()
+        };
+        let stop = Stop::default();
+        let polled = stop.clone();
+        let session = BlockingSession::new(cluster, options, move || polled.cancels_request());
+        Self::with_server(Server::Leader(session), format, stop)
     }
 
     /// A session that only reads, at a level below `linearizable`.
-    pub(super) fn reading(
-        client: Client,
-        format: Format,
-        level: ReadLevel,
-        database: &str,
-    ) -> Self {
+    pub(super) fn reading(reader: WeakReader, format: Format) -> Self {
+        Self::with_server(Server::Reader(reader.into()), format, Stop::default())
+    }
+
+    fn with_server(server: Server, format: Format, stop: Stop) -> Self {
         Self {
-            reads: Some((level, database.to_owned())),
-            state: ClientSession::stateless(),
-            ..Self::new(client, format)
+            server,
+            interrupter: Arc::default(),
+            style: format.into(),
+            stop,
+        }
+    }
+
+    /// Opens its database. With `create`, a missing one is created.
+    pub(super) fn open(&mut self, create: bool) -> Result<(), Error> {
+        match &mut self.server {
+            Server::Leader(session) => session.open(create),
+            Server::Reader(_) => Ok(()),
         }
     }
 
@@ -142,98 +89,142 @@ impl Session {
         let mut signals = Signals::new([SIGINT])?;
         std::thread::spawn(move || {
             for _ in signals.forever() {
-                let was_asked = stop.set(true);
-                if !interrupter.interrupt() && was_asked {
+                if stop.set(true) {
                     std::process::exit(INTERRUPTED_STATUS);
                 }
+                interrupter.interrupt();
             }
         });
         Ok(())
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
-        self.state.in_transaction()
+        matches!(&self.server, Server::Leader(session) if session.in_transaction())
     }
 
-    pub(super) fn address(&self) -> &str {
-        self.client.address()
+    /// Whether statements can only read, each by itself.
+    pub(super) fn only_reads(&self) -> bool {
+        matches!(self.server, Server::Reader(_))
     }
 
-    /// Runs a statement and prints its rows. If nothing of it was done, it goes to the next leader.
-    pub(crate) fn run(
-        &mut self,
-        sql: &str,
-        out: &mut impl Write,
-    ) -> Result<Printed, StatementError> {
-        self.run_with(sql, &[], out)
+    /// Whether a statement reads counts that the session may not have.
+    pub(super) fn doubts_counts(&self, sql: &str) -> bool {
+        matches!(&self.server, Server::Leader(session)
+            if session.calls().with(|machine| machine.doubts_counts(sql)))
     }
 
-    /// [`Session::run`] with parameters, which reads below `linearizable` do not take.
-    pub(super) fn run_with(
+    /// The node that has last run its statements.
+    pub(super) fn address(&self) -> String {
+        match &self.server {
+            Server::Leader(session) => session.cluster().leader().unwrap_or_default(),
+            Server::Reader(reader) => reader.client.address().to_owned(),
+        }
+    }
+
+    /// Runs a statement and prints its rows. Reads below `linearizable` take no parameters.
+    pub(super) fn run(
         &mut self,
         sql: &str,
         parameters: &[Value],
         out: &mut impl Write,
     ) -> Result<Printed, StatementError> {
-        let mut attempts_left = ATTEMPTS_MAX;
-        loop {
-            let mut printer = ResultPrinter::new(&mut *out, &self.style);
-            let mut written = Ok(());
-            let (reads, interrupter) = (&self.reads, &self.interrupter);
-            let is_stopped = self.stop.watch();
-            let ran = self.state.run(&mut self.client, sql, |client| match reads {
-                Some((level, database)) => {
-                    let read = |client: &mut Client| client.query_at(*level, database, sql);
-                    written = printer.print(&client.cancellable(interrupter, is_stopped, read)?);
-                    Ok(())
-                }
-                None => {
-                    client.query_each_until(interrupter, is_stopped, sql, parameters, |batch| {
-                        written = printer.print(&batch);
-                        match written {
-                            Ok(()) => ControlFlow::Continue(()),
-                            Err(_) => ControlFlow::Break(()),
-                        }
-                    })
-                }
-            });
-            if !matches!(ran, Err(RequestFailure::RolledBack(_))) {
-                written.map_err(StatementError::Output)?;
-            }
-            let has_columns = printer.has_started();
-            let row_count = printer.row_count();
-            let error = match ran {
-                Ok(()) => {
-                    return Ok(Printed {
-                        has_columns,
-                        row_count,
-                    });
-                }
-                Err(RequestFailure::NotExecuted(error)) => error,
-                Err(RequestFailure::Failed(error))
-                    if has_columns && is_interrupt(&error) && may_return_written(sql) =>
-                {
-                    return Err(StatementError::InterruptedWithinRows);
-                }
-                Err(failure) => return Err(failure.into()),
-            };
-            if has_columns {
-                return Err(StatementError::Incomplete(error));
-            }
-            attempts_left -= 1;
-            // At this level it is about this node, and no other one is asked.
-            let is_local = matches!(self.reads, Some((ReadLevel::Local { .. }, _)));
-            let was_asked = !matches!(error, ClientError::NotConnected { .. });
-            if attempts_left == 0 || (is_local && was_asked) {
-                return Err(StatementError::Failed(error));
-            }
-            self.reconnect()?;
-        }
+        let style = self.style.clone();
+        let mut printer = ResultPrinter::new(out, &style);
+        self.query_each(sql, parameters, |batch| Ok(printer.print(&batch)?))?;
+        Ok(Printed {
+            has_columns: printer.has_started(),
+            row_count: printer.row_count(),
+        })
     }
 
     /// Runs a statement whose rows nobody wants.
     pub(crate) fn execute(&mut self, sql: &str) -> Result<(), StatementError> {
-        self.run(sql, &mut io::sink()).map(drop)
+        self.query_each(sql, &[], |_| Ok(()))
+    }
+
+    /// All rows of a query, as fresh as the session reads.
+    pub(crate) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
+        let mut all: Option<RowBatch> = None;
+        self.query_each(sql, &[], |batch| {
+            match &mut all {
+                Some(all) => {
+                    all.rows.extend(batch.rows);
+                    all.complete = batch.complete;
+                }
+                None => all = Some(batch),
+            }
+            Ok(())
+        })?;
+        Ok(all.expect("a result has at least one batch"))
+    }
+
+    /// Runs a statement, and gives `take` its rows in batches. A write commits before its rows
+    /// come, so that it takes effect exactly once.
+    pub(super) fn query_each(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        mut take: impl FnMut(RowBatch) -> Result<(), StatementError>,
+    ) -> Result<(), StatementError> {
+        self.stop.begin_request();
+        if let Server::Reader(reader) = &mut self.server {
+            let rows = reader.query(sql, &self.interrupter, &self.stop);
+            return take(rows.map_err(StatementError::Failed)?);
+        }
+        let mut work = Work::query(sql, parameters.to_vec());
+        if let Work::Query { limit, .. } = &mut work
+            && is_single_read(sql)
+        {
+            *limit = RowLimit::Batches { bytes: BATCH_BYTES };
+        }
+        loop {
+            let batch = self.call(&work)?.into_rows();
+            if batch.complete {
+                return take(batch);
+            }
+            let taken = take(batch).and_then(|()| {
+                if self.stop.cancels_request() {
+                    return Err(StatementError::Failed(failure(&Error::interrupted())));
+                }
+                Ok(())
+            });
+            if taken.is_err() {
+                // If this fails, the query has ended with its session.
+                drop(self.call(&Work::Interrupt));
+                return taken;
+            }
+            work = Work::Continue;
+        }
+    }
+
+    /// Runs statements that return no rows, as a step of a longer operation. Ctrl-C cancels or
+    /// prevents it.
+    pub(crate) fn write_until_stopped(
+        &mut self,
+        sql: impl Into<Arc<str>>,
+        parameters: Vec<Value>,
+    ) -> Result<Executed, StatementError> {
+        self.stop.begin_request_unless_asked()?;
+        let work = Work::Execute(Source::text(sql, parameters));
+        self.call(&work).map(Reply::into_executed)
+    }
+
+    fn call(&mut self, work: &Work) -> Result<Reply, StatementError> {
+        let Server::Leader(session) = &mut self.server else {
+            return Err(StatementError::Failed(failure(&Error::LeaderRequired)));
+        };
+        let was_open = session.in_transaction();
+        session.run(work).map_err(|error| {
+            let cause = failure(&error);
+            match error {
+                Error::OutcomeUnknown => StatementError::OutcomeUnknown(cause),
+                _ if was_open && !session.in_transaction() => StatementError::RolledBack(cause),
+                Error::NotLeader { .. } if *work == Work::Continue => {
+                    StatementError::Incomplete(cause)
+                }
+                _ => StatementError::Failed(cause),
+            }
+        })
     }
 
     /// Ends the open transaction after a failure, which is what is told. If this fails too, the
@@ -244,114 +235,34 @@ impl Session {
         }
     }
 
-    pub(super) fn reconnect(&mut self) -> Result<(), StatementError> {
-        let reconnected = self.state.reconnect(&mut self.client);
-        reconnected.map_err(StatementError::Failed)
-    }
-
-    /// Whether statements can only read, each by itself.
-    pub(super) fn only_reads(&self) -> bool {
-        self.reads.is_some()
-    }
-
-    /// The rows of a query that changes nothing, as fresh as the session reads.
-    pub(crate) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
-        match self.reads.clone() {
-            Some((level, database)) => self.ask(|client| client.query_at(level, &database, sql)),
-            None => self.ask_with_text(sql, |client| client.query(sql, &[])),
-        }
-    }
-
-    /// Asks something that changes nothing, again if the session was lost.
+    /// Asks the cluster something that changes nothing, outside the session.
     pub(super) fn ask<T>(
         &mut self,
         question: impl Fn(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
-        self.ask_with_text("", question)
+        let answer = match &mut self.server {
+            Server::Leader(session) => {
+                let client = session.cluster().plain_client();
+                client.and_then(|mut client| question(&mut client))
+            }
+            Server::Reader(reader) => reader.ask(question),
+        };
+        answer.map_err(StatementError::Failed)
     }
 
-    fn ask_with_text<T>(
-        &mut self,
-        sql: &str,
-        question: impl Fn(&mut Client) -> Result<T, ClientError>,
-    ) -> Result<T, StatementError> {
-        match self.state.run(&mut self.client, sql, &question) {
-            Err(RequestFailure::NotExecuted(_)) => {
-                self.reconnect()?;
-                Ok(self.state.run(&mut self.client, sql, question)?)
-            }
-            answer => answer.map_err(StatementError::from),
+    /// Continues in a new session, after its database has been replaced.
+    pub(super) fn reopen(&mut self) {
+        if let Server::Leader(session) = &mut self.server {
+            session.close();
         }
     }
 
-    /// See [`ClientSession::doubts_counts`].
-    pub(super) fn doubts_counts(&self, sql: &str) -> bool {
-        self.state.doubts_counts(sql)
-    }
-
     /// Starts a new session with the same PRAGMAs.
-    pub(super) fn reset(&mut self) -> Result<(), StatementError> {
-        self.state.reset(&mut self.client);
-        self.reconnect()
+    pub(super) fn reset(&mut self) {
+        if let Server::Leader(session) = &mut self.server {
+            session.reset();
+        }
     }
-
-    /// Asks something that is part of a transaction: if the session is lost, so is that.
-    pub(crate) fn ask_once<T>(
-        &mut self,
-        question: impl FnOnce(&mut Client) -> Result<T, ClientError>,
-    ) -> Result<T, StatementError> {
-        self.state
-            .run(&mut self.client, "", question)
-            .map_err(StatementError::from)
-    }
-
-    /// [`Session::ask_once`] for a write of a longer operation, which Ctrl-C cancels or prevents.
-    pub(crate) fn ask_until_stopped<T>(
-        &mut self,
-        request: impl FnOnce(&mut Client) -> Result<T, ClientError>,
-    ) -> Result<T, StatementError> {
-        let (interrupter, is_stopped) = (Arc::clone(&self.interrupter), self.stop.watch());
-        self.stop.check()?;
-        self.ask_once(|client| client.cancellable(&interrupter, is_stopped, request))
-    }
-}
-
-impl StatementError {
-    /// Whether SQLite has refused a statement, and its transaction goes on.
-    pub(crate) fn is_of_statement(&self) -> bool {
-        matches!(self, Self::Failed(error) if !is_interrupt(error) && !is_loss(error))
-    }
-}
-
-/// For a request whose failure does not matter, unless it reports the loss of the transaction. That
-/// is reported only once, and the user's next statement would autocommit.
-pub(crate) fn unless_rolled_back<T>(
-    result: Result<T, StatementError>,
-) -> Result<Option<T>, StatementError> {
-    match result {
-        Err(loss @ StatementError::RolledBack(_)) => Err(loss),
-        result => Ok(result.ok()),
-    }
-}
-
-/// A transaction that has violated a constraint would do so again.
-fn advice_after_rollback(cause: &ClientError) -> &'static str {
-    let constraint = rusqlite::ffi::SQLITE_CONSTRAINT as u64;
-    match cause {
-        ClientError::Failure { code, .. } if code & 0xff == constraint => "",
-        _ => ", start it again",
-    }
-}
-
-/// Whether the statement has not run, because state of an earlier session is lost.
-fn is_loss(error: &ClientError) -> bool {
-    let codes = [rusqlite::ffi::SQLITE_ABORT, CODE_STATE_LOST].map(|code| code as u64);
-    matches!(error, ClientError::Failure { code, .. } if codes.contains(code))
-}
-
-fn is_interrupt(error: &ClientError) -> bool {
-    let interrupted = rusqlite::ffi::SQLITE_INTERRUPT as u64;
-    matches!(error, ClientError::Failure { code, .. } if *code == interrupted)
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use ringlite_syntax::virtual_table::{Content, Module, shadow_pattern, shadows, s
 use ringlite_types::Value;
 
 use super::ShellError;
-use super::session::{Session, StatementError};
+use super::session::Session;
+use crate::shell::statement_error::StatementError;
 
 /// Copies of the tables that are dropped: the rows, and the settings or the leaves of a tree.
 const ROWS: &str = "temp.ringlite_rows";
@@ -189,7 +190,7 @@ impl Table<'_> {
                 quoted(self.name),
                 vec![row.as_str(); values.len() / width].join(",")
             );
-            session.ask_until_stopped(|client| client.execute(&insert, &values))?;
+            session.write_until_stopped(insert, values)?;
         }
         Ok(())
     }

@@ -62,7 +62,10 @@ impl NodeBuilder {
     /// Fails if the settings are invalid, or the address or the data directory cannot be used.
     pub fn start(self) -> Result<Node, NodeError> {
         #[cfg(feature = "backup")]
-        return ringlite_archive::start(self.0).map(Node::new);
+        return ringlite_archive::start(self.0, |node, name, file| {
+            ringlite_router::Router::new(node.clone()).restore(name, file, false)
+        })
+        .map(Node::new);
         #[cfg(not(feature = "backup"))]
         match self.0.backup == ringlite_node::startup::BackupSettings::default() {
             true => self.0.start().map(Node::new),

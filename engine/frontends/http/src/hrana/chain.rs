@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use ringlite_embedded::StatementKind;
 use ringlite_router::BatchMemory;
+use ringlite_syntax::statement_kind::StatementKind;
 use ringlite_types::{Batch, BatchUse};
 
 use super::prepared::{Prepared, Scope};

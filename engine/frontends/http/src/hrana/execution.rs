@@ -3,10 +3,11 @@
 use std::iter::{repeat_n, repeat_with};
 use std::sync::Arc;
 
-use ringlite_embedded::{StatementKind, StatementText};
-use ringlite_router::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
+use ringlite_router::{BatchMemory, BatchResults, StreamSession};
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_sql::memory::{Exhausted, Reservation, has_room_for_statement, large_budget_bytes};
 use ringlite_syntax::nesting::Nesting;
+use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::{Batch, BatchUse, Error, ErrorKind, Executed, Nanoseconds, StatementResult};

@@ -9,8 +9,8 @@ use futures_lite::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Body as _;
-use ringlite_router::{Failure, WriteId};
 use ringlite_runtime::executor;
+use ringlite_session::machine::{Failure, WriteId};
 use ringlite_types::Error;
 use serde_json::json;
 

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringlite_embedded::StatementKind;
 use ringlite_router::{BatchMemory, BatchResults, only_selects};
+use ringlite_syntax::statement_kind::StatementKind;
 use ringlite_types::{Batch, BatchUse, Error, SessionCounts, StatementResult};
 
 use super::execution::{Answer, done};

@@ -11,8 +11,8 @@ use hyper::{Method, StatusCode};
 use ringlite_node::shard::link::Connection;
 use ringlite_protocol::link::messages::{HttpRequest, HttpResponse};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Patience};
-use ringlite_router::{Attempted, Failure};
 use ringlite_runtime::executor;
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_sql::memory::Reservation;
 use ringlite_wire::link::LinkEnd as _;
 

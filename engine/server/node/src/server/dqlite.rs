@@ -24,8 +24,8 @@ use inbox::Inbox;
 use pipelining::Pipeline;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_protocol::{
-    Dialect, FailureCode, OPEN_EXISTING, OPEN_REPORT, OPEN_TRAILER, OPEN_TRANSACTION_STATE,
-    PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response, Trailer, options_of,
+    Dialect, FailureCode, OPEN_EXISTING, OPEN_TRAILER, OPEN_TRANSACTION_STATE, PROTOCOL_LEGACY,
+    PROTOCOL_VERSION, Request, Response, Trailer, options_of,
 };
 use ringlite_raft::LogIndex;
 use ringlite_replica::Input;
@@ -78,8 +78,6 @@ struct ClientConnection {
     /// Whether responses to SQL have a trailer, and that of the next response.
     sends_trailers: bool,
     trailer: Option<Trailer>,
-    /// Whether trailers include the session's report.
-    sends_reports: bool,
     /// How values are encoded for this client.
     dialect: Dialect,
     /// Whether the client understands dqlite's own code for a COMMIT with an unknown outcome, and
@@ -145,7 +143,6 @@ pub(super) async fn serve(
         reported_transaction: None,
         sends_trailers: false,
         trailer: None,
-        sends_reports: false,
         dialect: Dialect::Dqlite,
         tag: None,
         pipeline: Pipeline::default(),
@@ -293,7 +290,6 @@ impl ClientConnection {
         self.options = options_of(flags, self.caller.account);
         self.dialect = Dialect::of_flags(flags);
         self.sends_trailers = flags & OPEN_TRAILER != 0;
-        self.sends_reports = flags & OPEN_REPORT != 0;
         self.reported_transaction =
             (flags & OPEN_TRANSACTION_STATE != 0).then_some(TransactionState::None);
     }
@@ -500,7 +496,6 @@ impl ClientConnection {
             self.trailer = Some(Trailer {
                 position: self.shard.handle().positions.newest(),
                 has_state: self.shard.with_sql(|sql| sql.has_state(self.session)),
-                report: pending.report().filter(|_| self.sends_reports),
             });
         }
         Ok(outcome)

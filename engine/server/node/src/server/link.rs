@@ -27,7 +27,7 @@ use crate::shard::link::transport;
 /// The links that a shard serves.
 #[derive(Default)]
 pub(crate) struct Links {
-    open: RefCell<HashMap<u64, Link>>,
+    open: RefCell<HashMap<u64, (Link, Rc<Follower>)>>,
     next_key: Cell<u64>,
     is_draining: Cell<bool>,
 }
@@ -44,6 +44,10 @@ pub(super) struct Follower {
     pub(super) term: Term,
     /// Its own account, unless it has a member's certificate.
     pub(super) account: Option<Account>,
+    /// When a client's link was last known to have a call.
+    pub(super) active_at: Cell<Instant>,
+    /// Cloned by the session that shares the place of a client's connection.
+    pub(super) own_place: Rc<()>,
 }
 
 impl Links {
@@ -60,14 +64,25 @@ impl Links {
         const TIME_MAX: Duration = Duration::from_secs(2);
         let started = Instant::now();
         self.is_draining.set(true);
-        self.open.borrow().values().for_each(Link::drain);
-        while !self.open.borrow().is_empty() && started.elapsed() < TIME_MAX {
+        (self.open.borrow().values()).for_each(|(link, _)| link.drain());
+        let is_awaited = |(link, follower): &(Link, Rc<Follower>)| !follower.is_idle_client(link);
+        while self.open.borrow().values().any(is_awaited) && started.elapsed() < TIME_MAX {
             executor::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 impl Follower {
+    /// A blocking client reads nothing between its calls, so it cannot close a link that drains.
+    fn is_idle_client(&self, link: &Link) -> bool {
+        /// A client under load sends its next call within this time, and then sees the drain.
+        const IDLE_AFTER: Duration = Duration::from_millis(100);
+        if link.has_calls() {
+            self.active_at.set(Instant::now());
+        }
+        self.id.is_none() && self.active_at.get().elapsed() >= IDLE_AFTER
+    }
+
     /// Whether it may act as a follower: relay HTTP, and send the write ids of idempotency keys.
     /// Those reveal the results of other users' writes, so only members may once there are users.
     /// Other write ids are random, and never disclosed.
@@ -95,7 +110,10 @@ pub(super) async fn serve(
     let (follower, link) = (Rc::new(follower), Link::new(Side::Leader));
     let links = &follower.gateway.links;
     let key = links.next_key.replace(links.next_key.get() + 1);
-    links.open.borrow_mut().insert(key, link.clone());
+    links
+        .open
+        .borrow_mut()
+        .insert(key, (link.clone(), Rc::clone(&follower)));
     if links.is_draining() {
         link.drain();
     }
@@ -125,6 +143,9 @@ fn dispatch(
     call: Call,
 ) -> Result<(), Exhausted> {
     let number = header.session;
+    if follower.id.is_none() {
+        follower.active_at.set(Instant::now());
+    }
     match header.kind {
         Kind::Run => {
             let session = sessions.entry(number);

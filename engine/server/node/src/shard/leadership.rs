@@ -11,6 +11,9 @@ use ringlite_types::{Error, NodeAddress};
 
 /// After a leadership transfer the former leader responds within this time, which spares a retry.
 const FORMER_LEADER_GRACE_MAX: Duration = Duration::from_millis(100);
+/// How long a former leader gets for the requests whose outcome its successor could not report.
+/// After a leadership transfer, it always responds.
+pub const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The leader of a shard, as far as this node knows.
 #[derive(Default)]

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ringlite_replica::request::Request;
+use ringlite_session::machine::{Attempted, Failure};
 use ringlite_types::{Account, Batch, BatchUse, Error, Reply, SessionCounts, Work};
 
 use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
-use crate::machine::{Attempted, Failure};
 
 /// A session on this node's shard. It does not follow the leader. Dropping it rolls back its
 /// transaction.

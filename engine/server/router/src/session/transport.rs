@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 
 use ringlite_node::shard::commands::ShardCommand;
 use ringlite_replica::request::{Replied, Request};
+use ringlite_session::machine::{
+    Attempted, Carryover, Delivery, Destination, Environment, Failure, Leadership,
+};
+use ringlite_session::{Outgoing, Transport, is_read};
 use ringlite_types::{Error, RequestId, Result, Work, WriteIds};
 
 use super::NodeSession;
-use crate::calls::{Outgoing, Transport};
-use crate::machine::{
-    Attempted, Carryover, Delivery, Destination, Environment, Failure, Leadership,
-};
-use crate::scope::is_read;
+use crate::mode::Mode;
 use crate::shard_client::ShardClient;
-use crate::workers::Mode;
 
 /// Whether the session on this node's shard is open. Requests are sent under its lock, so that none
 /// comes between an open and its setup, or reaches another session than it was meant for.
@@ -225,11 +224,11 @@ mod tests {
     use ringlite_os::transport;
     use ringlite_runtime::executor;
     use ringlite_runtime::machine::cores::WorkerCores;
+    use ringlite_session::machine::Dispatch;
     use ringlite_types::pragmas::Settings;
     use ringlite_types::{NodeAddress, NodeId};
 
     use super::*;
-    use crate::machine::Dispatch;
 
     /// A follower's shard, whose link runs on this executor.
     fn follower_of(leader: &TcpListener) -> Arc<ShardClient> {

@@ -7,7 +7,7 @@ use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Trailer, flags_of};
 use ringlite_replica::request::Request;
-use ringlite_types::{Error, Reply, SessionReport, Source, Work};
+use ringlite_types::{Error, Reply, Source, Work};
 use ringlite_wire::link::{LinkFailure, LinkSession, RunOptions};
 
 use super::{ClientConnection, ClientReply};
@@ -46,9 +46,8 @@ impl ClientConnection {
         let (sender, cores) = (Arc::clone(&session), self.gateway.cores.clone());
         let bytes = work.as_ref().map_or(0, request_bytes);
         let sent = convert(bytes, move || sender.send(work.as_ref(), options)).await;
-        let reply = async { sent?.reply(&cores).await };
+        let reply = async { sent?.reply(|job| cores.spawn(job)).await };
         let (reply, is_interrupted) = self.interruptible(reply, || session.interrupt()).await?;
-        let report = (reply.as_ref().ok()).and_then(|response| response.status.report);
         let (reply, has_ended) = match reply.map(|response| response.reply) {
             Ok(Err(error)) => {
                 let has_ended = error.ends_session() || matches!(error, Error::DatabaseGone { .. });
@@ -61,7 +60,7 @@ impl ClientConnection {
             Err(LinkFailure::Invalid(error)) => (Err(error), false),
         };
         self.log_denial(&reply);
-        self.note_forwarded(&session, &reply, report);
+        self.note_forwarded(&session, &reply);
         self.is_open = !has_ended;
         let transaction = session.transaction();
         self.forwarding = self.is_open.then_some(Forwarding::Open(session));
@@ -88,17 +87,11 @@ impl ClientConnection {
     }
 
     /// Prepares what the response reports about the session.
-    fn note_forwarded(
-        &mut self,
-        session: &LinkSession,
-        reply: &ringlite_types::Result<Reply>,
-        report: Option<SessionReport>,
-    ) {
+    fn note_forwarded(&mut self, session: &LinkSession, reply: &ringlite_types::Result<Reply>) {
         if self.sends_trailers && !matches!(reply, Ok(Reply::Opened)) {
             self.trailer = Some(Trailer {
                 position: self.shard.handle().positions.newest(),
                 has_state: session.has_state(),
-                report: report.filter(|_| self.sends_reports),
             });
         }
     }

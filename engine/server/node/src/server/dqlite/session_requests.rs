@@ -1,6 +1,7 @@
 //! Starts the links of followers and clients, and takes the write ids of clients.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use ringlite_protocol::{FailureCode, Response, SessionRequest};
 use ringlite_raft::NodeId;
@@ -80,6 +81,8 @@ impl ClientConnection {
             id,
             term: self.shard.with_replica(Replica::consensus).term,
             account: self.caller.own_account(),
+            active_at: Instant::now().into(),
+            own_place: Rc::default(),
         };
         link::serve(follower, &self.stream, self.incoming.rest()).await?;
         Ok(Some(Ended::Left))

@@ -68,8 +68,16 @@ struct Session {
 enum Opening {
     NotStarted,
     /// It counts as a client, which bounds its memory.
-    Open(#[expect(dead_code, reason = "it is held")] Place),
+    Open(#[expect(dead_code, reason = "it is held")] Seat),
     Failed(Error),
+}
+
+/// A session's place among the clients.
+#[expect(dead_code, reason = "its fields are held")]
+enum Seat {
+    /// A client's connection counts already, which covers one session at a time.
+    OfConnection(Rc<()>),
+    Own(Place),
 }
 
 /// A request that the shard has.
@@ -185,7 +193,7 @@ impl Session {
         let (term, mut setup) = (Term(run.term), Vec::new());
         if let (Some(open), Opening::NotStarted) = (run.open.take(), &opening) {
             *opening = match self.open(open, term, &mut setup) {
-                Ok(place) => Opening::Open(place),
+                Ok(seat) => Opening::Open(seat),
                 Err(error) => Opening::Failed(error),
             };
         }
@@ -230,7 +238,7 @@ impl Session {
     }
 
     /// Submits the OPEN and the setup statements, whose replies `setup` gets.
-    fn open(&self, open: Open, term: Term, setup: &mut Vec<Pending>) -> Result<Place> {
+    fn open(&self, open: Open, term: Term, setup: &mut Vec<Pending>) -> Result<Seat> {
         let (gateway, shard) = (&self.follower.gateway, &self.follower.shard);
         // A client needs a new link, or it would learn of the new term only when a commit fails.
         let is_client = self.follower.id.is_none();
@@ -251,9 +259,7 @@ impl Session {
             let what = "the session has too many setup statements";
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
-        let place = gateway.handoff.admission.add_client();
-        let place = place.map_err(|why| format!("the leader reports: {why}"));
-        let place = place.map_err(|why| Error::of_untyped(ffi::SQLITE_BUSY, why))?;
+        let seat = self.take_seat()?;
         self.options.set(options_of(open.flags, account));
         self.sends_reports.set(open.flags & OPEN_REPORT != 0);
         let create = open.flags & OPEN_EXISTING == 0 && permissions.has(Permissions::CREATE);
@@ -263,7 +269,18 @@ impl Session {
         setup.extend(
             requests.map(|request| self.send_to_shard(shard.new_request(self.id), request, term)),
         );
-        Ok(place)
+        Ok(seat)
+    }
+
+    fn take_seat(&self) -> Result<Seat> {
+        let follower = &self.follower;
+        if follower.id.is_none() && Rc::strong_count(&follower.own_place) == 1 {
+            return Ok(Seat::OfConnection(Rc::clone(&follower.own_place)));
+        }
+        let place = follower.gateway.handoff.admission.add_client();
+        let reported = |why| format!("the leader reports: {why}");
+        let place = place.map_err(|why| Error::of_untyped(ffi::SQLITE_BUSY, reported(why)));
+        place.map(Seat::Own)
     }
 
     async fn await_setup(&self, opening: &mut Opening, setup: Vec<Pending>) {

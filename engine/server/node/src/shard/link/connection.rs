@@ -20,15 +20,13 @@ use ringlite_types::{Error, NodeAddress};
 use ringlite_wire::link::LinkEnd;
 
 use super::transport;
-use crate::shard::leadership::Leadership;
+use crate::shard::leadership::{FORMER_LEADER_TIME_MAX, Leadership};
 use crate::shard::positions::Positions;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 const HANDSHAKE_BYTES_MAX: u64 = 64 << 10;
 /// How long a link outlives the knowledge of its leader, unless a successor is known.
 const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a former leader gets for the calls whose outcome its successor could not report.
-const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// How this node introduces itself.
 #[derive(Clone)]

@@ -1,0 +1,214 @@
+//! A client's session for a blocking caller. It has no threads, and reconnects in the child of a
+//! fork.
+
+mod idle;
+
+use std::sync::{Arc, Weak};
+
+use ringlite_protocol::position::Position;
+use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
+use rusqlite::ffi;
+
+use crate::calls::Calls;
+use crate::client::blocking::BlockingDriver;
+use crate::client::{self, ClientSession, Cluster, Driver as _};
+use crate::connect_error::connect_error;
+use crate::exclusive::ExclusiveSession as _;
+use crate::target::Target;
+
+/// A session that one thread uses at a time. Dropping it rolls back its transaction.
+pub struct BlockingSession {
+    session: Arc<ClientSession<BlockingDriver>>,
+    /// Shared with its successors. Only a link to a target is kept for other sessions.
+    lease: Option<Arc<Lease>>,
+    /// Whether its link was idle, and has had no request since.
+    is_login_unchecked: bool,
+}
+
+/// Makes a link idle when its last session ends.
+struct Lease(Arc<Target>, Arc<BlockingDriver>);
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if self.1.is_connected() {
+            idle::keep(&self.0, &self.1);
+        }
+    }
+}
+
+/// Cancels the running statement of a [`BlockingSession`], from any thread.
+#[derive(Clone)]
+pub struct Interrupter(Weak<ClientSession<BlockingDriver>>);
+
+impl Interrupter {
+    /// Does nothing if no statement is running.
+    pub fn interrupt(&self) {
+        if let Some(session) = self.0.upgrade() {
+            session.interrupt();
+            session.driver.flush();
+        }
+    }
+}
+
+impl BlockingSession {
+    /// A session that connects at [`BlockingSession::open`], or at its first request. A call that
+    /// waits polls `is_cancelled`, and is interrupted if that is true.
+    pub fn new(
+        cluster: Cluster,
+        options: SessionOptions,
+        is_cancelled: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let driver = BlockingDriver::new(cluster, Box::new(is_cancelled));
+        Self::with_driver(Arc::new(driver), options)
+    }
+
+    fn with_driver(driver: Arc<BlockingDriver>, options: SessionOptions) -> Self {
+        Self {
+            session: Arc::new(ClientSession::with_driver(driver, options, Settings::NONE)),
+            lease: None,
+            is_login_unchecked: false,
+        }
+    }
+
+    /// A session on a database that is created if it does not exist. It uses an idle link of this
+    /// process if there is one, so all callers must pass the same `is_cancelled`.
+    ///
+    /// # Errors
+    /// The login is rejected, or no leader is found in time.
+    pub fn connect(target: Target, is_cancelled: fn() -> bool) -> Result<Self> {
+        let mut this;
+        if let Some(driver) = idle::take(&target) {
+            this = Self::with_driver(driver, client::OPTIONS);
+            this.session.remote.create_on_first_use();
+            this.is_login_unchecked = true;
+        } else {
+            let cluster = target
+                .cluster()
+                .map_err(|error| connect_error(error.into()))?;
+            this = Self::new(cluster, client::OPTIONS, is_cancelled);
+            this.open(true)?;
+        }
+        let driver = Arc::clone(&this.session.driver);
+        this.lease = Some(Arc::new(Lease(Arc::new(target), driver)));
+        Ok(this)
+    }
+
+    /// See [`ClientSession::open`].
+    ///
+    /// # Errors
+    /// Those of that method.
+    pub fn open(&mut self, create: bool) -> Result<()> {
+        self.session.driver.leave_parent();
+        self.block_on(self.session.open(create))
+    }
+
+    /// A session that takes this one's place, with options that `adjust` may change. It gets the
+    /// PRAGMAs and the counts, and fails until a reset if this one has private state.
+    #[must_use]
+    pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        let mut options = self.session.scope.options;
+        adjust(&mut options);
+        let next = self.session.fork(options, self.calls().settings());
+        next.calls.succeed(self.calls());
+        if self.session.remote.creates() {
+            next.remote.create_on_first_use();
+        }
+        Self {
+            session: Arc::new(next),
+            lease: self.lease.clone(),
+            is_login_unchecked: self.is_login_unchecked,
+        }
+    }
+
+    /// The state of its calls.
+    pub fn calls(&self) -> &Calls {
+        &self.session.calls
+    }
+
+    /// Its cluster.
+    pub fn cluster(&self) -> &Cluster {
+        self.session.driver.cluster()
+    }
+
+    /// What [`BlockingSession::connect`] was given.
+    pub fn target(&self) -> Option<&Arc<Target>> {
+        self.lease.as_ref().map(|lease| &lease.0)
+    }
+
+    /// A handle that cancels its statements.
+    pub fn interrupter(&self) -> Interrupter {
+        Interrupter(Arc::downgrade(&self.session))
+    }
+
+    /// Whether the caller has a transaction to end.
+    pub fn in_transaction(&self) -> bool {
+        self.session.in_transaction()
+    }
+
+    /// Whether its private state is known to be lost.
+    pub fn has_lost_state(&mut self) -> bool {
+        // A transaction of the parent is left for the next call to report.
+        if !self.in_transaction() {
+            self.session.driver.leave_parent();
+        }
+        self.session.has_lost_state()
+    }
+
+    /// Ends the session on the leader. The next call opens another, as after a leader change.
+    pub fn close(&mut self) {
+        self.session.remote.close();
+        self.session.driver.flush();
+    }
+
+    /// See [`ClientSession::reset`].
+    pub fn reset(&mut self) {
+        self.session.reset();
+        self.session.driver.flush();
+    }
+
+    /// A position that includes everything that the session has committed.
+    ///
+    /// # Errors
+    /// No leader is found in time.
+    pub fn position(&mut self) -> Result<Position> {
+        if self.session.remote.creates() {
+            self.run(&Work::query("SELECT 1", Vec::new()))?;
+        }
+        self.cluster().position()
+    }
+
+    /// Runs SQL text on the leader, exactly once.
+    ///
+    /// # Errors
+    /// SQLite's, `NotLeader` if nothing was committed, and `OutcomeUnknown`.
+    pub fn run(&mut self, work: &Work) -> Result<Reply> {
+        let is_in_parents_transaction = self.session.driver.leave_parent() && self.in_transaction();
+        let is_login_unchecked = std::mem::take(&mut self.is_login_unchecked);
+        match self.block_on(self.session.run(work)) {
+            Err(Error::NotLeader { .. }) if is_in_parents_transaction => Err(Error::misuse(
+                ffi::SQLITE_ABORT_ROLLBACK,
+                "the transaction belongs to the process that forked this one: roll it back here, \
+                 and begin a new one",
+            )),
+            // A login ends when its password is set again, also to the same one.
+            Err(error) if is_login_unchecked && error.code() == ffi::SQLITE_AUTH => {
+                self.session.driver.disconnect();
+                self.run(work)
+            }
+            reply => reply,
+        }
+    }
+
+    fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.session
+            .driver
+            .block_on(future, || self.session.interrupt())
+    }
+}
+
+impl Drop for BlockingSession {
+    fn drop(&mut self) {
+        self.close();
+    }
+}

@@ -140,8 +140,8 @@ impl Recording {
         work: &mut Work,
     ) -> Option<Outcome> {
         let id = self.write.as_ref().map(|write| write.id);
-        let id = id.filter(|_| self.key().is_none());
-        connection.watch().commits.record_as(id);
+        let recorded = id.filter(|_| self.key().is_none());
+        connection.watch().commits.record_as(recorded);
         let earlier = self.write.as_mut()?.earlier.take()?;
         let answers_max = match work {
             Work::Batch(batch) => batch.statements.len(),

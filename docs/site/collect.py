@@ -28,7 +28,9 @@ START_SECONDS_MAX = 60
 
 REFERENCES = """# API references
 
-- Rust: [`ringlite`](rust/ringlite/index.html) and [`ringlite-sqlx`](rust/ringlite_sqlx/index.html)
+- Rust: [`ringlite`](rust/ringlite/index.html),
+  [`ringlite-client`](rust/ringlite_client/index.html) and
+  [`ringlite-sqlx`](rust/ringlite_sqlx/index.html)
 - Python: [`ringlite`](python/ringlite.html)
 - C: [`ringlite.h`](engine/c/include/ringlite.h)
 - HTTP: [the OpenAPI description](openapi.json)

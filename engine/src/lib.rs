@@ -80,7 +80,8 @@ pub mod client {
 
 /// The rqlite-compatible HTTP API, with metrics and health checks.
 pub mod http {
-    /// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per node.
+    /// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per
+    /// node.
     ///
     /// ```no_run
     /// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;

@@ -1,6 +1,5 @@
-//! A client for [Ringlite](https://docs.rs/ringlite), a replicated SQLite. It connects to a running
-//! cluster, and builds without the server. The crate `ringlite` re-exports all of it, and can also
-//! run a node.
+//! A client for Ringlite, a replicated SQLite. It connects to a running cluster, and builds without
+//! the server. The crate `ringlite` re-exports all of it, and can also run a node.
 //!
 //! ```no_run
 //! # async fn example() -> crate::Result<()> {

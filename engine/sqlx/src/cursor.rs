@@ -131,7 +131,7 @@ impl<'c> Cursor<'c> {
             }
             // The statement commits before it returns a row, so the caller may skip rows.
             (StepKind::WriteReturning | StepKind::Other, _) => {
-                let bytes_max = ringlite_session::RESULT_BYTES_MAX;
+                let bytes_max = ringlite_types::RESULT_BYTES_MAX;
                 let limit = RowLimit::Whole { bytes_max };
                 let work = Work::Query { source, limit };
                 self.connection.write(work).await?.into_rows()

@@ -25,7 +25,8 @@ const FOLDERS: &[&str] = &[
 /// The longest chain of the product's crates.
 const LEVELS_MAX: usize = 10;
 
-/// The top-level modules of `engine/server/node/src`, lowest first. Each may import those before it.
+/// The top-level modules of `engine/server/node/src`, lowest first. Each may import those before
+/// it.
 const LAYERS: &[&str] = &[
     "version",
     "certificate_expiry",

@@ -156,6 +156,26 @@ def test_connections_survive_a_fork(db: ringlite.Connection, url: str, tmp_path:
     assert ids(db) == [1]
 
 
+def test_a_child_has_its_own_write_ids_and_no_thread(
+    db: ringlite.Connection, url: str, tmp_path: Path
+) -> None:
+    program = f"""
+        import os, ringlite
+        threads = len(os.listdir("/proc/self/task"))
+        db = ringlite.connect({url!r}, autocommit=True)
+        db.execute("INSERT INTO t (id) VALUES (1)")
+        for number in 2, 3:
+            if os.fork() == 0:
+                db.execute("INSERT INTO t (id) VALUES (?)", [number])
+                raise SystemExit
+            assert os.wait()[1] == 0
+        db.execute("INSERT INTO t (id) VALUES (4)")
+        print(len(os.listdir("/proc/self/task")) - threads)
+    """
+    assert output_of(program, tmp_path) == "0\n"
+    assert ids(db) == [1, 2, 3, 4]
+
+
 def test_a_connection_survives_a_killed_leader(tmp_path: Path) -> None:
     members = dict(enumerate(ringlite._native.free_addresses(3), start=1))
     program = f"""if True:

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_lite::StreamExt as _;
 use futures_lite::future::{block_on, poll_once};
 use ringlite::{AsyncClient, Error, TlsFiles};
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::{certificates, process};
 use rustix::process::Signal;
 
@@ -138,6 +138,12 @@ fn a_user_has_only_its_permissions() {
             .unwrap();
         let denied = reader.execute("DELETE FROM t", ()).await.unwrap_err();
         assert_eq!(denied.code(), rusqlite::ffi::SQLITE_AUTH, "{denied}");
+        wait_until("the denial in the log", || {
+            let log = nodes.words(0);
+            log.contains("reader from 127.0.0.1")
+                .then_some(())
+                .ok_or(log)
+        });
         let wrong = connect(files.clone().with_password("admin", "guess"))
             .await
             .unwrap_err();

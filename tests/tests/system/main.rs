@@ -8,6 +8,7 @@ mod archive;
 mod async_client;
 mod attach;
 mod bit_flips;
+mod blocking_client;
 mod certificates;
 mod changes;
 mod cluster_settings;

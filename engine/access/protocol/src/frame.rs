@@ -101,17 +101,6 @@ pub fn set_transaction_state(response: &mut [u8], state: TransactionState) {
     };
 }
 
-/// The transaction state in a response's header. Returns `None` if the client has not requested it,
-/// or the server is dqlite.
-pub fn transaction_state_of(header: [u8; FRAME_HEADER_BYTES]) -> Option<TransactionState> {
-    match header[TRANSACTION_AT] {
-        1 => Some(TransactionState::None),
-        2 => Some(TransactionState::Open),
-        3 => Some(TransactionState::Begun),
-        _ => None,
-    }
-}
-
 /// Appends one message to `out`. `body` writes the body and returns its schema.
 ///
 /// After an error `out` is unchanged, so that a FAILURE can be sent instead.
@@ -166,20 +155,6 @@ mod tests {
     }
 
     #[test]
-    fn the_transaction_state_is_optional_and_round_trips() {
-        let mut header = [1, 0, 0, 0, 6, 0, 0, 0];
-        assert_eq!(transaction_state_of(header), None);
-        for state in [
-            TransactionState::None,
-            TransactionState::Open,
-            TransactionState::Begun,
-        ] {
-            set_transaction_state(&mut header, state);
-            assert_eq!(transaction_state_of(header), Some(state));
-        }
-    }
-
-    #[test]
     fn a_length_above_the_limit_is_rejected() {
         let at_bound = FrameHeader {
             words: (BODY_BYTES_MAX / 8) as u32,
@@ -197,6 +172,16 @@ mod tests {
         let error = above.body_bytes(BODY_BYTES_MAX).unwrap_err();
         assert_eq!(error.failure_code(), 1001);
         assert!(error.closes_connection());
+    }
+
+    #[test]
+    fn the_transaction_state_is_byte_6_of_a_header() {
+        use TransactionState::{Begun, None, Open};
+        for (state, byte) in [(None, 1), (Open, 2), (Begun, 3)] {
+            let mut header = [1, 0, 0, 0, 6, 0, 0, 0];
+            set_transaction_state(&mut header, state);
+            assert_eq!(header, [1, 0, 0, 0, 6, 0, byte, 0]);
+        }
     }
 
     #[test]

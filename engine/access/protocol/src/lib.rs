@@ -40,7 +40,6 @@ pub use cluster::{ClusterFormat, MemberEntry, Role, ServerEntry};
 pub use dialect::Dialect;
 pub use error::{FailureCode, WireError};
 pub use frame::set_transaction_state;
-pub use frame::transaction_state_of;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub use open_flags::OPEN_EXISTING;
 pub use open_flags::{
@@ -51,8 +50,8 @@ pub use principal::{Password, Principal};
 pub use request::{
     Request, VFS_NAME, encode_execute, encode_execute_sql, encode_query, encode_query_sql,
 };
-pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_around, encode_rows};
-pub use session_request::{CODE_EXPIRED, CODE_NOT_COMMITTED, SessionRequest};
+pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_around};
+pub use session_request::SessionRequest;
 pub use time_text::is_time;
 pub use trailer::Trailer;
 pub use tuple::PARAMETERS_MAX;

@@ -73,6 +73,8 @@ pub struct CallOptions {
     pub outlives_caller: bool,
     /// Whether the whole response is accepted without waiting for the caller to take its chunks.
     pub buffers_response: bool,
+    /// Whether a large response is likely, so that its credit should follow the request at once.
+    pub expects_large_response: bool,
 }
 
 /// One end of a link. Clones share it.
@@ -160,7 +162,8 @@ impl Link {
             .then_some(buffer)
     }
 
-    /// [`Link::output`] for an owner that blocks, and so needs no waker. `true`: `buffer` has bytes.
+    /// [`Link::output`] for an owner that blocks, and so needs no waker. `true`: `buffer` has
+    /// bytes.
     pub fn poll_output(&self, buffer: &mut Vec<u8>) -> Poll<bool> {
         self.lock().poll_output(Waker::noop(), buffer)
     }

@@ -473,17 +473,6 @@ impl Response {
     }
 }
 
-/// Appends a ROWS message from a borrowed batch.
-///
-/// # Errors
-/// See [`Response::encode`].
-pub fn encode_rows(batch: &RowBatch, out: &mut Vec<u8>) -> Result<(), WireError> {
-    put_message(out, kind::ROWS, FRAME_BYTES_MAX, |out| {
-        put_rows(out, batch, Dialect::Dqlite);
-        Ok(0)
-    })
-}
-
 /// Returns the bytes before and after a database's content in the FILES response to DUMP, so that
 /// the content can be streamed. `file_bytes` must be a multiple of 8. The WAL file that follows is
 /// empty.

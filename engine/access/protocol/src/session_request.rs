@@ -7,9 +7,9 @@ use super::error::WireError;
 
 /// The failure code for a retry that only asked for the outcome, if the earlier attempt did not
 /// commit.
-pub const CODE_NOT_COMMITTED: u64 = 4 | (60 << 8);
+pub(crate) const CODE_NOT_COMMITTED: u64 = 4 | (60 << 8);
 /// The failure code for a retry whose write id has expired.
-pub const CODE_EXPIRED: u64 = 4 | (61 << 8);
+pub(crate) const CODE_EXPIRED: u64 = 4 | (61 << 8);
 
 // The actions 1 to 3 must not be reused.
 const OPEN_LINK: u64 = 4;

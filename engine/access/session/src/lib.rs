@@ -37,6 +37,3 @@ pub use exclusive::{ExclusiveSession, Replying};
 pub use remote_session::{RemoteSession, Upstream};
 pub use scope::{Scope, is_read};
 pub use target::Target;
-
-/// The limit of a result that is returned whole.
-pub const RESULT_BYTES_MAX: usize = 64 << 20;

@@ -183,6 +183,16 @@ impl ClientError {
     pub fn ends_session(&self) -> bool {
         self.is_not_leader() || self.is_outcome_unknown() || self.is_connection_lost()
     }
+
+    /// Whether the node denies access, or cannot be trusted, so that a retry would not help.
+    #[doc(hidden)]
+    pub fn is_final(&self) -> bool {
+        match self {
+            Self::Refused { .. } => true,
+            Self::Io { source, .. } => source.kind() == io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
 }
 
 fn join(tried: &[TriedAddress]) -> String {

@@ -5,7 +5,6 @@
 //! two nodes that report each other are in an election, and a partitioned node may report a former
 //! leader.
 
-use std::io::ErrorKind;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -113,7 +112,7 @@ fn follow(
         }
         Err(error) => {
             note(tried, address, &describe(&error));
-            return if is_final(&error) {
+            return if error.is_final() {
                 Err(error)
             } else {
                 Ok(None)
@@ -126,7 +125,7 @@ fn follow(
     }
     match query_leader(&leader_address, request, settings, deadline) {
         Ok(LeaderResponse::IsLeader(connection)) => return Ok(Some(*connection)),
-        Err(error) if is_final(&error) => return Err(error),
+        Err(error) if error.is_final() => return Err(error),
         Ok(LeaderResponse::Redirect(other)) => {
             note(tried, &leader_address, &format!("names {other}"));
         }
@@ -134,15 +133,6 @@ fn follow(
         Err(error) => note(tried, &leader_address, &describe(&error)),
     }
     Ok(None)
-}
-
-/// Whether the node denies access, or cannot be trusted.
-fn is_final(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { .. } => true,
-        ClientError::Io { source, .. } => source.kind() == ErrorKind::PermissionDenied,
-        _ => false,
-    }
 }
 
 enum LeaderResponse {

@@ -1,5 +1,5 @@
-//! The runtime of a Ringlite node: an io_uring [`executor`] with its [`stream`]s, direct IO, and the
-//! [`machine`]'s cores and memory. It knows nothing of databases or consensus.
+//! The runtime of a Ringlite node: an io_uring [`executor`] with its [`stream`]s, direct IO, and
+//! the [`machine`]'s cores and memory. It knows nothing of databases or consensus.
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 

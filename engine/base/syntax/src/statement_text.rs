@@ -22,11 +22,6 @@ pub fn may_commit(sql: &str, mut in_transaction: bool) -> bool {
     })
 }
 
-/// Whether these statements may begin or end a transaction, if all of them succeed.
-pub fn may_change_transaction(sql: &str) -> bool {
-    statement_starts(sql).any(controls_transaction)
-}
-
 /// Whether these statements may begin a transaction and leave it open.
 pub fn may_leave_transaction_open(sql: &str) -> bool {
     let mut nesting = Nesting::default();
@@ -268,20 +263,15 @@ mod tests {
     /// The body of a trigger ends no transaction.
     #[test]
     fn transaction_control_is_detected() {
-        for sql in [
-            " begin immediate",
-            "Savepoint a",
-            "SELECT 1; BEGIN",
-            "/* */ COMMIT",
-        ] {
-            assert!(may_change_transaction(sql), "{sql}");
+        for sql in [" begin immediate", "Savepoint a", "/* */ COMMIT"] {
+            assert!(controls_transaction(sql), "{sql}");
         }
         for sql in [
             "SELECT 'BEGIN'",
             "",
             "CREATE TRIGGER a AFTER INSERT ON t BEGIN DELETE FROM t; END",
         ] {
-            assert!(!may_change_transaction(sql), "{sql}");
+            assert!(!controls_transaction(sql), "{sql}");
         }
     }
 

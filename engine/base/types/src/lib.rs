@@ -38,12 +38,15 @@ pub use rows::{
     Column, ColumnKind, PackedRows, PackedValues, RowBatch, Value, ValueRef, join_declared_type,
     split_declared_types,
 };
-pub use session::{Account, Principal, RequestId, SessionId, SessionOptions, TransactionState};
+pub use session::{
+    Account, Principal, RequestId, SessionId, SessionOptions, StatementId, TransactionState,
+};
 pub use session_report::{SessionCounts, SessionReport};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};
 pub use ticks::{TICK_MS, ticks_to_ms};
 pub use work::{
-    Batch, BatchStatement, BatchUse, MemoryMeter, RecordedWork, RowLimit, Source, StatementId, Work,
+    Batch, BatchStatement, BatchUse, MemoryMeter, RESULT_BYTES_MAX, RecordedWork, RowLimit, Source,
+    Work,
 };
 pub use write_ids::{LogPosition, PendingWrite, WriteIds};
 pub use write_tag::{Attempt, Owner, StoredKey, WriteId, WriteTag};

@@ -110,3 +110,7 @@ pub enum TransactionState {
     /// One is open that this request began.
     Begun,
 }
+
+/// A prepared statement of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StatementId(pub u32);

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use crate::{
     BatchProgress, DatabaseId, Error, Nanoseconds, RequestId, SessionCounts, SessionOptions,
-    StoredKey, Value, WriteId,
+    StatementId, StoredKey, Value, WriteId,
 };
 
-/// A prepared statement of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StatementId(pub u32);
+/// The limit of a result that is returned whole.
+pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// SQL work for the session's SQLite connection.
 #[derive(Clone, Debug, PartialEq)]

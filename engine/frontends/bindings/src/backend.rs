@@ -7,8 +7,10 @@ use std::sync::Arc;
 use ringlite_client::{Position, ReadLevel};
 use ringlite_embedded::Database;
 use ringlite_router::{BorrowedTransaction, Mode, Shortcut};
-use ringlite_session::{BlockingSession, Calls, ExclusiveSession as _, RESULT_BYTES_MAX};
-use ringlite_types::{Reply, Result, RowBatch, RowLimit, SessionOptions, Source, Value, Work};
+use ringlite_session::{BlockingSession, Calls, ExclusiveSession as _};
+use ringlite_types::{
+    RESULT_BYTES_MAX, Reply, Result, RowBatch, RowLimit, SessionOptions, Source, Value, Work,
+};
 
 use crate::{Node, Waiting};
 

@@ -182,7 +182,9 @@ impl Connection {
 
     /// A read after a position also sees what the connection has written since.
     fn level_with_own_writes(&mut self) -> ReadLevel {
-        let ReadLevel::After(given) = self.read_level else {
+        // Over the network, every read is linearizable.
+        let (ReadLevel::After(given), Backend::Embedded(..)) = (self.read_level, &self.backend)
+        else {
             return self.read_level;
         };
         let log = |position: Position| (position.cluster(), position.shard());
@@ -277,7 +279,8 @@ impl Connection {
     /// Runs any statement, and returns all its rows.
     ///
     /// # Errors
-    /// Those of [`ringlite_embedded::Database::query_with`]. Also fails for a wrong number of values.
+    /// Those of [`ringlite_embedded::Database::query_with`]. Also fails for a wrong number of
+    /// values.
     pub fn query(
         &mut self,
         text: &StatementText,
@@ -341,7 +344,8 @@ impl Connection {
     /// Begins a transaction, and waits for the write lock.
     ///
     /// # Errors
-    /// Those of [`ringlite_embedded::Database::execute`]. Also fails if a transaction is already open.
+    /// Those of [`ringlite_embedded::Database::execute`]. Also fails if a transaction is already
+    /// open.
     pub fn begin(&mut self, waiting: &mut Waiting) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(

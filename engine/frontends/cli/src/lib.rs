@@ -1,4 +1,6 @@
-//! The command line.
+//! The `ringlite` command: a file or folder for each subcommand. Start with [`main`].
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
 
 #[macro_use]
 extern crate ringlite_os;

@@ -129,7 +129,8 @@ impl Database {
     /// opened a transaction, which may span several calls. A call that fails rolls back any
     /// transaction that it opened.
     ///
-    /// Only a single statement can have [parameters](ringlite_client::Params), and each needs one value.
+    /// Only a single statement can have [parameters](ringlite_client::Params), and each needs one
+    /// value.
     ///
     /// # Errors
     /// - SQLite's errors.

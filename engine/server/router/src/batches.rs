@@ -331,6 +331,14 @@ impl BatchRunner {
         if let Some(results) = self.read_at(level, (account, database), batch).await? {
             return Ok(results);
         }
+        // A follower's shard would only reject it.
+        if self
+            .router
+            .shard(database)
+            .is_some_and(|shard| shard.follows())
+        {
+            return Err(Failure::NotExecuted);
+        }
         let pool = self.pool(PoolKey::new(account, database));
         loop {
             let idle = pool.take().await;

@@ -90,8 +90,8 @@ impl NodeSession {
         })
     }
 
-    /// [`NodeSession::write`] that runs `work` on one of the node's threads. Dropping the future rolls
-    /// the transaction back, unless `work` has returned.
+    /// [`NodeSession::write`] that runs `work` on one of the node's threads. Dropping the future
+    /// rolls the transaction back, unless `work` has returned.
     ///
     /// # Errors
     /// See [`NodeSession::write`].
@@ -180,8 +180,8 @@ impl NodeSession {
         })
     }
 
-    /// [`NodeSession::read`] that runs `work` on one of the node's threads. Dropping the future cancels
-    /// it.
+    /// [`NodeSession::read`] that runs `work` on one of the node's threads. Dropping the future
+    /// cancels it.
     ///
     /// # Errors
     /// See [`NodeSession::read`].

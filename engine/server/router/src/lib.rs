@@ -1,7 +1,7 @@
 //! The router, between a node's front ends and its shards.
 //!
-//! It takes each request to the leader: to this node's shard, or over the shard's link. Its sessions
-//! leave retries to `ringlite-session`. Front ends only translate their protocol.
+//! It takes each request to the leader: to this node's shard, or over the shard's link. Its
+//! sessions leave retries to `ringlite-session`. Front ends only translate their protocol.
 //!
 //! | type | role |
 //! |---|---|
@@ -16,8 +16,6 @@
 
 #![forbid(unsafe_code)]
 
-#[macro_use(mutation)]
-extern crate ringlite_raft;
 #[macro_use]
 extern crate ringlite_os;
 

@@ -7,12 +7,13 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_protocol::position::Position;
 use ringlite_protocol::read_level::ReadLevel;
-use ringlite_session::RESULT_BYTES_MAX;
 use ringlite_session::machine::TransactionStatus;
 use ringlite_sql::reader;
 use ringlite_syntax::statement_text::starts_as_query;
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{LogIndex, Reply, Result, RowBatch, RowLimit, Source, Value, Work};
+use ringlite_types::{
+    LogIndex, RESULT_BYTES_MAX, Reply, Result, RowBatch, RowLimit, Source, Value, Work,
+};
 
 use crate::closures::Connection;
 use crate::mode::Mode;

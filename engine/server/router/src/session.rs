@@ -173,8 +173,8 @@ impl NodeSession {
         self.derive(options, self.calls.settings(), &[])
     }
 
-    /// Like [`NodeSession::fork_with`], for a session that takes this one's place. It gets the counts,
-    /// and fails until a reset if this one has private state.
+    /// Like [`NodeSession::fork_with`], for a session that takes this one's place. It gets the
+    /// counts, and fails until a reset if this one has private state.
     #[must_use]
     pub fn successor(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
         let next = self.fork_with(adjust);

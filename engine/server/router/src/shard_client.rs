@@ -72,6 +72,12 @@ impl ShardClient {
         self.readers.leadership()
     }
 
+    /// Whether this node knows a leader, and does not serve itself.
+    pub(crate) fn follows(&self) -> bool {
+        let leadership = self.leadership();
+        !leadership.is_serving() && !leadership.is_stopped() && leadership.leader().is_some()
+    }
+
     pub(crate) fn leadership_now(&self) -> machine::Leadership {
         machine::Leadership {
             is_stopped: self.leadership().is_stopped(),

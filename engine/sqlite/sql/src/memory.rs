@@ -68,7 +68,7 @@ pub fn large_budget_bytes() -> usize {
 /// The limit for a result that is gathered before it is encoded. The budget does not count it until
 /// then, so the limit is at most a third of the budget.
 pub fn gathered_bytes_max() -> usize {
-    (budget_bytes() / 3).min(64 << 20)
+    (budget_bytes() / 3).min(ringlite_types::RESULT_BYTES_MAX)
 }
 
 /// The most memory that an idle connection may keep in a buffer for its next request or response.

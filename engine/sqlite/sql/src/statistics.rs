@@ -3,5 +3,6 @@
 mod totals;
 mod tracker;
 
-pub use totals::{Meter, Totals};
-pub use tracker::{CallEnd, Postponed, Tracker};
+pub(crate) use totals::Meter;
+pub use totals::Totals;
+pub(crate) use tracker::{CallEnd, Postponed, Tracker};

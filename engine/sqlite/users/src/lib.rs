@@ -2,6 +2,8 @@
 //!
 //! The shard with the users database publishes each commit ([`Users::set`]) before it is
 //! acknowledged. Every external request is checked against the published state.
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
 
 #![forbid(unsafe_code)]
 

@@ -77,6 +77,7 @@ struct CallState {
     /// Whether a [`Call`](super::Call) refers to it.
     is_held: bool,
     outlives_caller: bool,
+    expects_large_response: bool,
     failure: Option<Broken>,
     patience: Patience,
     observer: Option<Observer>,
@@ -154,6 +155,7 @@ impl State {
         let mut call = CallState::new();
         (call.is_held, call.patience, call.observer) = (true, options.patience, options.observer);
         call.outlives_caller = options.outlives_caller;
+        call.expects_large_response = options.expects_large_response;
         call.incoming.is_buffered = options.buffers_response;
         call.outgoing.parts.extend(parts);
         Ok(self.add_request(call, options.lane))
@@ -237,11 +239,19 @@ impl State {
             self.woken.extend(call.waker.take());
         }
         let has_ended = is_last && !call.is_held && call.observer.is_none();
+        // This credit is beyond the window, so a leader that ignores it still gets all it needs.
+        let grants = is_last && call.expects_large_response;
+        call.incoming.credit += usize::from(grants) * WINDOW_BYTES_MAX;
         let chunk = &chunk;
         self.put(id, Frame::Data { flags, chunk });
-        match is_last {
-            true => self.leave_lane(id),
-            false => self.schedule(id),
+        if grants {
+            let bytes = WINDOW_BYTES_MAX as u32;
+            self.put(id, Frame::Credit { bytes });
+        }
+        if is_last {
+            self.leave_lane(id);
+        } else {
+            self.schedule(id);
         }
         if has_ended {
             self.remove(id);
@@ -384,7 +394,9 @@ impl State {
     }
 
     fn receive_credit(&mut self, id: u64, bytes: usize) {
-        if let Some(call) = (self.calls.get_mut(&id)).filter(|call| call.outgoing.has_started) {
+        let may_send =
+            |call: &&mut CallState| self.side == Side::Leader || call.outgoing.has_started;
+        if let Some(call) = self.calls.get_mut(&id).filter(may_send) {
             call.outgoing.credit = call.outgoing.credit.saturating_add(bytes);
             self.schedule(id);
         }

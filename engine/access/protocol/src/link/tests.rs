@@ -101,6 +101,24 @@ fn a_consumer_that_stalls_holds_one_window_and_delays_no_other_call() {
 }
 
 #[test]
+fn an_expected_large_response_needs_no_round_trip_for_credit() {
+    for (expects_large_response, arrived) in [(false, WINDOW_BYTES_INITIAL), (true, 1 << 20)] {
+        let mut pair = Pair::new();
+        let options = CallOptions {
+            expects_large_response,
+            ..CallOptions::default()
+        };
+        let call = pair.follower.call([vec![1].into()], options).unwrap();
+        pair.settle();
+        pair.accepted[0].send(vec![7; 1 << 20].into(), true);
+        pair.settle();
+        let mut received = Vec::new();
+        read(&call, &mut received).unwrap();
+        assert_eq!(received.len(), arrived);
+    }
+}
+
+#[test]
 fn a_large_request_delays_only_its_own_lane() {
     let mut pair = Pair::new();
     let _calls =

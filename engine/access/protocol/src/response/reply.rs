@@ -3,7 +3,7 @@
 use ringlite_types::{Error, Executed, Reply, StatementId};
 
 use super::Response;
-use crate::{CODE_EXPIRED, CODE_NOT_COMMITTED};
+use crate::session_request::{CODE_EXPIRED, CODE_NOT_COMMITTED};
 
 #[doc(hidden)]
 impl Response {

@@ -20,7 +20,7 @@ use ringlite_wire::link::Job;
 use super::cluster::{Cluster, NewLink};
 use super::driver::Driver;
 use super::link::{ClientLink, Inbox};
-use super::silence::Silence;
+use super::silence::{Probe, Silence};
 
 /// How often a waiting thread polls for cancellation.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,6 +43,24 @@ struct Socket {
     inbox: Mutex<Inbox>,
     /// Locked while it is written, so that frames stay in order.
     outbox: Mutex<Vec<u8>>,
+}
+
+/// A caller's wait on one link.
+struct Wait {
+    silence: Silence,
+    polled_at: Instant,
+    is_cancelled: bool,
+}
+
+impl Wait {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            silence: Silence::since(now),
+            polled_at: now,
+            is_cancelled: false,
+        }
+    }
 }
 
 impl BlockingDriver {
@@ -104,8 +122,7 @@ impl BlockingDriver {
         // A request on a link that the leader has closed meanwhile would have an unknown outcome.
         self.with_socket(Socket::receive_arrived);
         let mut future = pin!(future);
-        let mut polled_at = Instant::now();
-        let mut silence = Silence::since(polled_at);
+        let mut wait = None;
         loop {
             if let Poll::Ready(result) = future
                 .as_mut()
@@ -115,29 +132,43 @@ impl BlockingDriver {
                 return result;
             }
             self.with_socket(|socket| {
-                socket.flush()?;
-                let has_received = socket.receive()?;
-                let now = Instant::now();
-                if !has_received || now - polled_at >= POLL_INTERVAL {
-                    polled_at = now;
-                    if (self.is_cancelled)() {
-                        interrupt();
-                        socket.flush()?;
-                    }
-                }
-                if has_received {
-                    silence = Silence::since(now);
-                } else if now >= silence.next_probe && !socket.stream.is_readable() {
-                    // The reply waits meanwhile, so this begins with the node that has been alive.
-                    let mut addresses = self.cluster.addresses();
-                    addresses.sort_by_key(|address| *address != socket.link.leader);
-                    let probe = self.cluster.probe(&socket.link.leader, &addresses);
-                    let noted = silence.note(probe, Instant::now());
-                    noted.inspect_err(|_| silence = Silence::since(Instant::now()))?;
-                }
-                Ok(())
+                let exchanged =
+                    self.exchange(socket, wait.get_or_insert_with(Wait::new), &interrupt);
+                exchanged.inspect_err(|_| wait = None)
             });
         }
+    }
+
+    /// Sends, waits for bytes for a moment, and then does what is due.
+    fn exchange(&self, socket: &Socket, wait: &mut Wait, interrupt: impl Fn()) -> io::Result<()> {
+        socket.flush()?;
+        let has_received = socket.receive()?;
+        let now = Instant::now();
+        if !has_received || now - wait.polled_at >= POLL_INTERVAL {
+            wait.polled_at = now;
+            wait.is_cancelled |= (self.is_cancelled)();
+            if wait.is_cancelled {
+                interrupt();
+                socket.flush()?;
+            }
+        }
+        if has_received {
+            wait.silence = Silence::since(now);
+        } else if now >= wait.silence.next_probe {
+            // The reply waits meanwhile, so other nodes, which may be unreachable, come second.
+            let leader = &socket.link.leader;
+            let probe = if self.cluster.is_alive(leader) || socket.stream.is_readable() {
+                Probe::Leads
+            } else if wait.is_cancelled {
+                return Err(io::Error::other(
+                    "the leader does not respond to an interrupt",
+                ));
+            } else {
+                self.cluster.probe(leader)
+            };
+            wait.silence.note(probe, Instant::now())?;
+        }
+        Ok(())
     }
 
     /// An error ends the link, and so fails its calls.

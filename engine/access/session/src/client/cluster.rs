@@ -63,15 +63,31 @@ impl Cluster {
     }
 
     /// A plain client at the leader of the first shard.
-    ///
-    /// # Errors
-    /// The login is rejected, or no leader is found in time.
-    pub fn plain_client(&self) -> std::result::Result<Client, ClientError> {
+    pub(crate) fn plain_client(&self) -> std::result::Result<Client, ClientError> {
         Client::dial(
             &self.addresses(),
             ClientOptions::default(),
             self.transport.clone(),
         )
+    }
+
+    /// Makes a request of a plain client that changes nothing: at the last known leader of the
+    /// database, or if that is lost, at the leader of the first shard.
+    ///
+    /// # Errors
+    /// Those of `question`. Also fails if the login is rejected, or no leader is found in time.
+    pub fn ask<T>(
+        &self,
+        question: impl Fn(&mut Client) -> std::result::Result<T, ClientError>,
+    ) -> std::result::Result<T, ClientError> {
+        let dial = |leader: String| {
+            Client::dial_to(&leader, ClientOptions::default(), self.transport.clone())
+        };
+        match self.leader().map(|leader| question(&mut dial(leader)?)) {
+            Some(Err(error)) if !error.ends_session() => Err(error),
+            Some(Ok(answer)) => Ok(answer),
+            _ => question(&mut self.plain_client()?),
+        }
     }
 
     pub(super) fn database(&self) -> &str {
@@ -164,7 +180,7 @@ impl Cluster {
     }
 
     /// The last leader comes last, because it may not respond at all.
-    pub(super) fn addresses(&self) -> Vec<String> {
+    fn addresses(&self) -> Vec<String> {
         let (members, leader) = (lock(&self.members).clone(), self.leader());
         let mut addresses = self.given.clone();
         addresses.extend(members.into_iter().filter(|it| !self.given.contains(it)));
@@ -190,7 +206,9 @@ impl Cluster {
                 request_timeout: CONNECT_TIMEOUT,
             };
             match self.dialer(&self.addresses(), &options).open() {
-                Err(error) if error.ends_session() && Instant::now() < deadline => {
+                Err(error)
+                    if error.ends_session() && !error.is_final() && Instant::now() < deadline =>
+                {
                     std::thread::sleep(RETRY_INTERVAL);
                 }
                 opened => return opened,
@@ -198,17 +216,31 @@ impl Cluster {
         }
     }
 
-    /// Asks the nodes at `addresses`, in order, whether `leader` still leads.
-    pub(super) fn probe(&self, leader: &str, addresses: &[String]) -> Probe {
+    /// Whether a node responds. One that has all the clients that it admits still does.
+    pub(super) fn is_alive(&self, address: &str) -> bool {
+        let options = ClientOptions {
+            connect_timeout: PROBE_TIMEOUT,
+            request_timeout: PROBE_TIMEOUT,
+            ..ClientOptions::default()
+        };
+        let client = Client::dial_to(address, options, self.transport.clone());
+        let answer = client.and_then(|mut client| client.leader());
+        !answer.is_err_and(|error| error.is_connection_lost())
+    }
+
+    /// Asks the nodes whether `leader` still leads.
+    pub(super) fn probe(&self, leader: &str) -> Probe {
+        let addresses = self.addresses();
         let options = ClientOptions {
             // Each node may be silent, or name a leader that is.
             find_leader_timeout: PROBE_TIMEOUT * (addresses.len() as u32 + 1),
             connect_timeout: PROBE_TIMEOUT,
             request_timeout: PROBE_TIMEOUT,
         };
-        match self.dialer(addresses, &options).find_leader() {
+        match self.dialer(&addresses, &options).find_leader() {
             Ok(found) if found == leader => Probe::Leads,
             Ok(_) => Probe::Replaced,
+            Err(_) if self.is_alive(leader) => Probe::Leads,
             Err(_) => Probe::NoLeader,
         }
     }

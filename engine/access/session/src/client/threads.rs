@@ -185,7 +185,7 @@ impl Socket {
                 return Ok(());
             }
             if had_calls && link.has_calls() && self.reads.load(Ordering::Relaxed) == reads {
-                let probe = cluster.probe(&self.link.leader, &cluster.addresses());
+                let probe = cluster.probe(&self.link.leader);
                 silence.note(probe, Instant::now())?;
             } else {
                 silence = Silence::since(Instant::now());

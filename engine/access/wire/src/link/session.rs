@@ -162,6 +162,7 @@ impl LinkSession {
             observer: Some(self.observer(serial)),
             outlives_caller: !options.is_read,
             buffers_response: true,
+            expects_large_response: matches!(work, Some(Work::Continue)),
         };
         let call = self.connection.link().call([request.into()], options);
         let call = call.map_err(|broken| failure_of(&*self.connection, broken))?;

@@ -381,8 +381,7 @@ fn print_lines(out: &mut impl Write, batch: &RowBatch, end: &str) -> io::Result<
 }
 
 fn print_cluster(session: &mut Session, out: &mut impl Write) -> Result<(), CommandError> {
-    let (servers, leader) =
-        session.ask(|client| Ok((client.cluster()?, client.address().to_owned())))?;
+    let (servers, leader) = session.ask(|client| Ok((client.cluster()?, client.leader()?)))?;
     if session.style.format == Format::Json {
         let servers: Vec<serde_json::Value> = servers
             .iter()
@@ -395,7 +394,7 @@ fn print_cluster(session: &mut Session, out: &mut impl Write) -> Result<(), Comm
         return Ok(print_json(out, &servers.into())?);
     }
     let rows = servers.iter().map(|server| {
-        let mark = if server.address == leader {
+        let mark = if leader.as_ref().is_some_and(|it| it.id == server.id) {
             " (leader)"
         } else {
             ""

@@ -241,10 +241,7 @@ impl Session {
         question: impl Fn(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
         let answer = match &mut self.server {
-            Server::Leader(session) => {
-                let client = session.cluster().plain_client();
-                client.and_then(|mut client| question(&mut client))
-            }
+            Server::Leader(session) => session.cluster().ask(question),
             Server::Reader(reader) => reader.ask(question),
         };
         answer.map_err(StatementError::Failed)

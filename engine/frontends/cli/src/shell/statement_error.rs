@@ -8,7 +8,7 @@ use ringlite_wire::ClientError;
 /// Why a statement has not done what it should.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StatementError {
-    /// The statement failed. It has changed nothing.
+    /// The statement failed, or its result was lost.
     #[error(transparent)]
     Failed(ClientError),
     /// The transaction that it was in is gone.

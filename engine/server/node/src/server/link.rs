@@ -189,9 +189,9 @@ pub async fn receive(call: &Call) -> Option<Result<Bytes, Error>> {
         return Some(Ok(first));
     };
     let (mut bytes, mut chunks) = (first.len() + second.len(), vec![first, second]);
-    let mut reservation = Reservation::default();
+    let (mut reservation, started) = (Reservation::default(), Instant::now());
     loop {
-        if let Err(exhausted) = reservation.resize(bytes) {
+        if let Err(exhausted) = reserve(&mut reservation, bytes, started).await {
             return Some(Err(exhausted.into()));
         }
         let Some(chunk) = call.next_chunk().await.ok()? else {
@@ -202,5 +202,23 @@ pub async fn receive(call: &Call) -> Option<Result<Bytes, Error>> {
         };
         bytes += chunk.len();
         chunks.push(chunk);
+    }
+}
+
+/// Waits a while for other requests to release their memory. Flow control holds the sender back.
+async fn reserve(
+    reservation: &mut Reservation,
+    bytes: usize,
+    started: Instant,
+) -> Result<(), Exhausted> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+    const TIME_MAX: Duration = Duration::from_secs(3);
+    loop {
+        match reservation.resize(bytes) {
+            Err(Exhausted::ForNow) if started.elapsed() < TIME_MAX => {
+                executor::sleep(POLL_INTERVAL).await
+            }
+            reserved => return reserved,
+        }
     }
 }

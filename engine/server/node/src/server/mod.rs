@@ -14,6 +14,7 @@ pub mod logins;
 mod managed;
 
 use std::cell::{OnceCell, RefCell};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ use ringlite_protocol::FailureCode;
 use ringlite_runtime::executor::{self, Task, TcpListener, TcpStream, with_timeout};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::stream::Stream;
+use ringlite_types::{Account, Error};
 
 use crate::shard::Shard;
 use crate::shard::handles::Shards;
@@ -62,6 +64,20 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
+    /// Logs and counts an error, if it denies a user's request.
+    pub(super) fn log_denial(&self, account: Account, address: IpAddr, error: &Error) {
+        let users = self.shards.users();
+        if let Error::Sqlite {
+            code: rusqlite::ffi::SQLITE_AUTH,
+            message,
+        } = error
+            && users.has_any()
+        {
+            let who = format!("{} from {address}", users.name(account));
+            self.logins.denials.record(&who, message);
+        }
+    }
+
     /// Passwords are checked on `cores`.
     pub(crate) fn new(
         identity: SharedIdentity,

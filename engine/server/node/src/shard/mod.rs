@@ -86,7 +86,6 @@ use ringlite_runtime::executor;
 use ringlite_runtime::machine::awake::Awake;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::Sql;
-pub use ringlite_types::ticks_to_ms;
 use ringlite_types::{NodeAddress, RequestId, ShardPlace};
 use scouts::Scouts;
 pub(crate) use snapshots::SNAPSHOT_RATE_DEFAULT;

@@ -36,7 +36,7 @@ impl Timeouts {
             return Err(settings(format!(
                 "a lease of {} ms expires before the next heartbeat, after {} ms, can renew it: \
                  choose a longer election timeout than {} ms, or a shorter heartbeat",
-                shard::ticks_to_ms(self.lease_ticks()),
+                ringlite_types::ticks_to_ms(self.lease_ticks()),
                 self.heartbeat.as_millis(),
                 self.election.as_millis()
             )));

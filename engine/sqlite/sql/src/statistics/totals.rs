@@ -38,7 +38,7 @@ pub(super) struct Sample {
 
 /// The normalised text of a compiled statement, and its entry in the totals.
 #[derive(Clone)]
-pub struct Meter {
+pub(crate) struct Meter {
     pub(super) sql: Arc<str>,
     pub(super) hash: u64,
     entry: Option<Arc<Entry>>,
@@ -46,12 +46,12 @@ pub struct Meter {
 
 impl Meter {
     /// The start of the statement's normalised text.
-    pub fn sql(&self) -> &str {
+    pub(crate) fn sql(&self) -> &str {
         &self.sql
     }
 
     /// A meter for a statement of one connection.
-    pub fn new(normalised: &str) -> Self {
+    pub(crate) fn new(normalised: &str) -> Self {
         Self {
             sql: match normalised.len() <= CHARACTERS_MAX {
                 true => normalised.into(),

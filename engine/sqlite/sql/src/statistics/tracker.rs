@@ -16,33 +16,33 @@ const WRITERS_MAX: usize = 32;
 
 /// How a call has ended.
 #[derive(Clone, Copy, Debug)]
-pub struct CallEnd {
+pub(crate) struct CallEnd {
     /// When it ended.
-    pub at: Instant,
+    pub(crate) at: Instant,
     /// Its duration.
-    pub time: Duration,
+    pub(crate) time: Duration,
     /// The pages that the connection has written during the call.
-    pub pages: u64,
+    pub(crate) pages: u64,
     /// The rows that it has changed, if it writes and its transaction continues.
-    pub uncommitted_rows: Option<u64>,
+    pub(crate) uncommitted_rows: Option<u64>,
     /// Whether it may have committed the writes of earlier statements.
-    pub may_commit: bool,
+    pub(crate) may_commit: bool,
 }
 
 /// A call that waits for the write lock. It may continue on another connection.
-pub struct Postponed {
+pub(crate) struct Postponed {
     meter: Meter,
     since: Instant,
 }
 
 impl Postponed {
     /// How long a request that now has the write lock has waited for it.
-    pub fn wait(postponed: Option<Self>, received_at: Instant) -> Duration {
+    pub(crate) fn wait(postponed: Option<Self>, received_at: Instant) -> Duration {
         (postponed.map_or(received_at, |it| it.since.max(received_at))).elapsed()
     }
 
     /// Counts it as a call, if it belongs to a request that has timed out.
-    pub fn fail(mut self, received_at: Instant, totals: &Totals, database: &str) {
+    pub(crate) fn fail(mut self, received_at: Instant, totals: &Totals, database: &str) {
         if self.since >= received_at {
             let sample = Sample {
                 calls: 1,
@@ -71,7 +71,7 @@ struct State {
 }
 
 /// Tracks the calls of one connection. Other threads lock it only to list or cancel a statement.
-pub struct Tracker {
+pub(crate) struct Tracker {
     database: Arc<str>,
     totals: Option<Arc<Totals>>,
     state: Mutex<State>,
@@ -79,7 +79,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// A tracker for a connection to this database, whose calls count in `totals`.
-    pub fn new(database: &str, totals: Option<Arc<Totals>>) -> Self {
+    pub(crate) fn new(database: &str, totals: Option<Arc<Totals>>) -> Self {
         Self {
             database: database.into(),
             totals,
@@ -88,7 +88,7 @@ impl Tracker {
     }
 
     /// The name of the connection's main database.
-    pub fn database(&self) -> &str {
+    pub(crate) fn database(&self) -> &str {
         &self.database
     }
 
@@ -103,7 +103,7 @@ impl Tracker {
     }
 
     /// Begins a call. [`Tracker::end`] or [`Tracker::postpone`] must follow.
-    pub fn begin(&self, meter: &Meter, at: Instant, account: u32, has_write_lock: bool) {
+    pub(crate) fn begin(&self, meter: &Meter, at: Instant, account: u32, has_write_lock: bool) {
         let mut state = self.lock();
         state.open_calls += 1;
         if state.open_calls == 1 {
@@ -117,7 +117,7 @@ impl Tracker {
     }
 
     /// Ends a call, and adds it to the totals.
-    pub fn end(&self, meter: &mut Meter, end: CallEnd) {
+    pub(crate) fn end(&self, meter: &mut Meter, end: CallEnd) {
         let mut state = self.lock();
         state.open_calls -= 1;
         if let (0, Some((_, since))) = (state.open_calls, &mut state.statement) {
@@ -160,7 +160,7 @@ impl Tracker {
     }
 
     /// Withdraws a call, because its statement starts again when it has the write lock.
-    pub fn postpone(&self, meter: &mut Meter) {
+    pub(crate) fn postpone(&self, meter: &mut Meter) {
         let mut state = self.lock();
         state.open_calls -= 1;
         let sample = Sample {
@@ -177,12 +177,12 @@ impl Tracker {
     }
 
     /// The last call that was withdrawn, unless it has been taken.
-    pub fn take_postponed(&self) -> Option<Postponed> {
+    pub(crate) fn take_postponed(&self) -> Option<Postponed> {
         self.lock().postponed.take()
     }
 
     /// Attributes a wait for the write lock to the next call.
-    pub fn set_lock_wait(&self, time: Duration) {
+    pub(crate) fn set_lock_wait(&self, time: Duration) {
         if !time.is_zero() {
             self.lock().lock_wait = time;
         }
@@ -190,7 +190,7 @@ impl Tracker {
 
     /// Describes the connection, if it has run a statement or held the write lock for long enough.
     /// This does not block: it omits a connection that is just beginning or ending a call.
-    pub fn describe(&self, lock_time: Option<Duration>) -> Option<RunningStatement> {
+    pub(crate) fn describe(&self, lock_time: Option<Duration>) -> Option<RunningStatement> {
         let state = &mut *self.state.try_lock().ok()?;
         let idle = state.open_calls == 0;
         let (sql, since) = (state.statement.as_ref()).filter(|_| !idle || lock_time.is_some())?;
@@ -211,13 +211,13 @@ impl Tracker {
     }
 
     /// Whether the connection was listed with this id.
-    pub fn has_id(&self, id: u64) -> bool {
+    pub(crate) fn has_id(&self, id: u64) -> bool {
         self.lock().id == Some(id)
     }
 
     /// Calls `stop` if the statement with this id is running, and returns whether it is. No later
     /// statement can begin meanwhile.
-    pub fn stop_if_running(&self, id: u64, stop: impl FnOnce()) -> bool {
+    pub(crate) fn stop_if_running(&self, id: u64, stop: impl FnOnce()) -> bool {
         let state = self.lock();
         (state.id == Some(id) && state.open_calls > 0)
             .then(stop)

@@ -209,19 +209,9 @@ impl ClientConnection {
 
     /// Logs a statement that was denied.
     pub(super) fn log_denial(&self, reply: &Result<Reply, Error>) {
-        let users = self.gateway.shards.users();
-        if let Err(Error::Sqlite {
-            code: rusqlite::ffi::SQLITE_AUTH,
-            message,
-        }) = reply
-            && users.has_any()
-        {
-            let who = format!(
-                "{} from {}",
-                users.name(self.caller.account),
-                self.address()
-            );
-            self.gateway.logins.denials.record(&who, message);
+        if let Err(error) = reply {
+            self.gateway
+                .log_denial(self.caller.account, self.address(), error);
         }
     }
 

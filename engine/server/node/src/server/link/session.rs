@@ -18,8 +18,8 @@ use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{
-    Error, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source, TransactionState,
-    Work,
+    Error, RESULT_BYTES_MAX, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source,
+    TransactionState, Work,
 };
 use ringlite_users::Permissions;
 use rusqlite::ffi;
@@ -29,7 +29,7 @@ use crate::server::admission::Place;
 use crate::server::large_messages::{self, convert};
 use crate::shard::pending_requests::Pending;
 
-/// The size of the batches in which the session of a transaction streams a result.
+/// The size of the batches in which a result is streamed.
 const BATCH_BYTES: usize = 256 << 10;
 const QUEUED_ITEM_BYTES: usize = 64 << 10;
 /// More than a session has attached databases and PRAGMAs.
@@ -86,8 +86,8 @@ struct Submitted {
     serial: u64,
     pending: Pending,
     is_read: bool,
-    /// Whether further batches of rows follow in the same call.
-    is_streamed: bool,
+    /// If further batches of rows follow in the same call, the limit of their sum.
+    streamed_bytes_max: Option<usize>,
 }
 
 impl SessionQueue {
@@ -222,7 +222,7 @@ impl Session {
             (Ok(None), _) => {
                 send_response(&call, self.status(None, false), Ok(Reply::Opened)).await;
             }
-            (Ok(Some(submitted)), _) if submitted.is_streamed => {
+            (Ok(Some(submitted)), _) if submitted.streamed_bytes_max.is_some() => {
                 // The session's end would otherwise wait behind this result.
                 if self.is_closing.get() {
                     self.close();
@@ -313,12 +313,19 @@ impl Session {
             let what = "only cluster members may send idempotency keys on a link";
             return Err(Error::misuse(ffi::SQLITE_AUTH, what));
         }
-        let (mut is_read, mut is_streamed) = (false, false);
+        let (mut is_read, mut streamed_bytes_max) = (false, None);
         if let Work::Query { source, limit } = &mut work {
             is_read = matches!(source, Source::Text { sql, .. } if is_single_read(sql));
-            is_streamed = options.is_transaction && matches!(limit, RowLimit::Whole { .. });
+            streamed_bytes_max = match *limit {
+                RowLimit::Whole { .. } if options.is_transaction => Some(usize::MAX),
+                // A client's session has no other request that would wait for this one.
+                RowLimit::Whole { bytes_max } if is_read && self.follower.id.is_none() => {
+                    Some(bytes_max.min(RESULT_BYTES_MAX))
+                }
+                _ => None,
+            };
             *limit = match *limit {
-                _ if is_streamed => RowLimit::Batches { bytes: BATCH_BYTES },
+                _ if streamed_bytes_max.is_some() => RowLimit::Batches { bytes: BATCH_BYTES },
                 RowLimit::Batches { bytes } => RowLimit::Batches {
                     bytes: bytes.min(BATCH_BYTES),
                 },
@@ -335,7 +342,7 @@ impl Session {
             id,
             serial,
             is_read,
-            is_streamed,
+            streamed_bytes_max,
         }))
     }
 
@@ -368,21 +375,60 @@ impl Session {
             TransactionState::None => Error::ResultLost,
             _ => Error::result_too_large(),
         };
-        while submitted.is_streamed && matches!(&reply, Ok(Reply::Rows(rows)) if !rows.complete) {
-            let sent = encode(reply).await.map(|batch| call.send(batch, false));
-            let error = match sent {
-                None => Some(if_too_large.clone()),
-                Some(()) => {
-                    let is_cancelled = call.flushed().await.is_err();
-                    (is_cancelled || self.is_interrupted(submitted.serial)).then(Error::interrupted)
-                }
+        if let Some(bytes_max) = submitted.streamed_bytes_max {
+            let limit = (bytes_max, &if_too_large);
+            reply = self
+                .stream_rows(&call, submitted.serial, reply, limit)
+                .await;
+        }
+        self.log_denial(reply.as_ref().err());
+        send_reply(&call, reply, if_too_large).await;
+    }
+
+    /// Sends all batches of a query but the last, and returns that.
+    async fn stream_rows(
+        &self,
+        call: &Call,
+        serial: u64,
+        mut reply: Result<Reply>,
+        (mut bytes_left, if_too_large): (usize, &Error),
+    ) -> Result<Reply> {
+        while let Ok(Reply::Rows(rows)) = &reply {
+            let (is_last, left) = (rows.complete, bytes_left.checked_sub(rows.value_bytes()));
+            bytes_left = left.unwrap_or(0);
+            let error = match left {
+                None => Some(Error::result_too_large()),
+                Some(_) if is_last => break,
+                Some(_) => match encode(reply).await {
+                    None => Some(if_too_large.clone()),
+                    Some(batch) => {
+                        call.send(batch, false);
+                        let is_cancelled = call.flushed().await.is_err();
+                        (is_cancelled || self.is_interrupted(serial)).then(Error::interrupted)
+                    }
+                },
             };
             reply = match error {
                 None => self.continue_query(Work::Continue).await,
+                Some(error) if is_last => Err(error),
                 Some(error) => self.continue_query(Work::Interrupt).await.and(Err(error)),
             };
         }
-        send_reply(&call, reply, if_too_large).await;
+        reply
+    }
+
+    /// A follower logs those of its own clients.
+    fn log_denial(&self, error: Option<&Error>) {
+        let Follower {
+            gateway,
+            address,
+            id,
+            ..
+        } = &*self.follower;
+        if let (None, Some(error)) = (id, error) {
+            let account = self.follower.account.unwrap_or(self.options.get().account);
+            gateway.log_denial(account, *address, error);
+        }
     }
 
     async fn continue_query(&self, work: Work) -> Result<Reply> {
@@ -393,6 +439,7 @@ impl Session {
 
     /// Responds to a request that has not run.
     async fn reject(&self, call: &Call, opening: &Opening, error: Error) {
+        self.log_denial(Some(&error));
         let is_open = matches!(opening, Opening::Open(_));
         let status = RunStatus {
             has_open_failed: !is_open,

@@ -8,8 +8,9 @@ use ringlite_peers::joining::{self, Introduction};
 use ringlite_replica::{ClusterEvent, Input, Replica};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
+use ringlite_types::ticks_to_ms;
 
-use crate::shard::{Shard, ticks_to_ms};
+use crate::shard::Shard;
 
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 

@@ -97,9 +97,10 @@ fn write_page(arguments: &Page) -> Result<bool, String> {
         failed,
     } = StoredRun::read(&arguments.run).map_err(|error| error.to_string())?;
     let summaries = Summary::of_all(&measures);
-    let verdicts = match arguments.aims {
-        true => targets::judge(&summaries),
-        false => Vec::new(),
+    let verdicts = if arguments.aims {
+        targets::judge(&summaries)
+    } else {
+        Vec::new()
     };
     let page = html::page(&about, &summaries, &verdicts, &failed);
     let html = &arguments.html;

@@ -274,9 +274,10 @@ impl Plan {
 
     /// How long the measure of a load takes.
     pub(crate) fn length_of(&self, load: &Load) -> Duration {
-        match self.has_one_length {
-            true => self.length,
-            false => full::length_of(load.workload).unwrap_or(self.length),
+        if self.has_one_length {
+            self.length
+        } else {
+            full::length_of(load.workload).unwrap_or(self.length)
         }
     }
 
@@ -414,9 +415,10 @@ fn is_watched(kind: Kind, selection: &Selection) -> bool {
         Kind::Leased => false,
         _ => kind.transport() != "embedded",
     };
-    let chosen = match selection.targets {
-        true => kind == Kind::Served { nodes: 3 },
-        false => kind.nodes() == 3 && !(selection.full && kind.is_variant()),
+    let chosen = if selection.targets {
+        kind == Kind::Served { nodes: 3 }
+    } else {
+        kind.nodes() == 3 && !(selection.full && kind.is_variant())
     };
     apart && chosen && !selection.has_loads()
 }

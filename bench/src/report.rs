@@ -118,9 +118,10 @@ impl Report {
                 )?;
             }
         }
-        let verdicts = match self.has_aims {
-            true => targets::judge(&summaries),
-            false => Vec::new(),
+        let verdicts = if self.has_aims {
+            targets::judge(&summaries)
+        } else {
+            Vec::new()
         };
         for verdict in &verdicts {
             eprintln!("{verdict}");

@@ -128,9 +128,12 @@ impl Verdict {
 
     /// Whether the median is within the goal, or at least within the required bound.
     pub(crate) fn result(&self) -> &'static str {
-        let is_within = |bound| match self.is_lower_bound() {
-            true => self.ratio.median >= bound,
-            false => self.ratio.median <= bound,
+        let is_within = |bound| {
+            if self.is_lower_bound() {
+                self.ratio.median >= bound
+            } else {
+                self.ratio.median <= bound
+            }
         };
         match (is_within(self.target.goal), is_within(self.target.required)) {
             (true, _) => "goal met",

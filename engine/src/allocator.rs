@@ -59,9 +59,10 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the requirements are the caller's.
         unsafe {
-            match belongs_to_system(layout.size()) {
-                true => counted(System.alloc(layout), 0, layout.size()),
-                false => MiMalloc.alloc(layout),
+            if belongs_to_system(layout.size()) {
+                counted(System.alloc(layout), 0, layout.size())
+            } else {
+                MiMalloc.alloc(layout)
             }
         }
     }
@@ -70,9 +71,10 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the requirements are the caller's.
         unsafe {
-            match belongs_to_system(layout.size()) {
-                true => counted(System.alloc_zeroed(layout), 0, layout.size()),
-                false => MiMalloc.alloc_zeroed(layout),
+            if belongs_to_system(layout.size()) {
+                counted(System.alloc_zeroed(layout), 0, layout.size())
+            } else {
+                MiMalloc.alloc_zeroed(layout)
             }
         }
     }

@@ -146,9 +146,10 @@ impl Network {
     /// If that cannot be done.
     pub fn drop_packets(&self, from: usize, to: usize, is_dropping: bool) {
         // No interface has this hardware address.
-        let (verb, entry) = match is_dropping {
-            true => ("replace", " lladdr 02:00:00:00:00:00 nud permanent"),
-            false => ("delete", ""),
+        let (verb, entry) = if is_dropping {
+            ("replace", " lladdr 02:00:00:00:00:00 nud permanent")
+        } else {
+            ("delete", "")
         };
         let (name, to) = (self.name(from), self.ip_address(to));
         let command = format!("-n {name} neighbour {verb} {to} dev lan{entry}");

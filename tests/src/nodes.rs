@@ -237,9 +237,10 @@ impl Nodes {
         arguments.find(|argument| *argument == "--tls-ca")?;
         let authority = Path::new(arguments.next()?);
         let certificates = authority.parent()?;
-        match certificates.join("client-root.pem").is_file() {
-            true => Some(certificates::client(certificates, "root")),
-            false => Some(TlsFiles::trusting(authority)),
+        if certificates.join("client-root.pem").is_file() {
+            Some(certificates::client(certificates, "root"))
+        } else {
+            Some(TlsFiles::trusting(authority))
         }
     }
 

@@ -152,9 +152,10 @@ impl Upgrade<'_> {
             wait_until("a leadership transfer", || {
                 let id = status(&self.nodes, number)?["id"].as_u64().expect("an id");
                 let mut leader = self.nodes.leader();
-                match self.nodes.at(leader.address()) == number {
-                    true => Ok(()),
-                    false => Err(format!("{:?}", leader.transfer_leadership(id))),
+                if self.nodes.at(leader.address()) == number {
+                    Ok(())
+                } else {
+                    Err(format!("{:?}", leader.transfer_leadership(id)))
                 }
             });
             self.forwarding.wait();

@@ -71,9 +71,10 @@ impl Database {
     pub(crate) fn connect_as_scout(&self) -> Result<Connection, VfsError> {
         let connection = self.open(OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         let is_scout = with_handle(&connection, "main", MainHandle::make_scout) == Some(true);
-        let mode = match is_scout && self.owns(&connection) {
-            true => self.set_up(&connection),
-            false => Err(rusqlite::Error::InvalidQuery),
+        let mode = if is_scout && self.owns(&connection) {
+            self.set_up(&connection)
+        } else {
+            Err(rusqlite::Error::InvalidQuery)
         };
         mode.map_err(|source| self.connect_error("set up a connection", source))?;
         Ok(connection)

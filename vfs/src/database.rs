@@ -163,11 +163,12 @@ impl DatabaseInner {
 
     /// Fails if the database was removed. The caller holds `maintenance` or `history`.
     pub(crate) fn require_present(&self) -> Result<(), VfsError> {
-        match self.removed.load(Ordering::Acquire) {
-            true => Err(VfsError::Removed {
+        if self.removed.load(Ordering::Acquire) {
+            Err(VfsError::Removed {
                 name: self.name.clone(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 
@@ -208,13 +209,14 @@ impl DatabaseInner {
         point: &CommitPoint,
     ) -> Result<(), VfsError> {
         let backfilled = epoch.oldest_readable_frame();
-        match point.position.frame < backfilled {
-            true => Err(VfsError::SnapshotTooOld {
+        if point.position.frame < backfilled {
+            Err(VfsError::SnapshotTooOld {
                 name: self.name.clone(),
                 position: point.position,
                 backfilled,
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

@@ -49,10 +49,13 @@ impl Disk {
     fn new(found: &rustix::fs::StatFs, uncounted_bytes: impl FnOnce() -> Option<u64>) -> Self {
         let is_btrfs = found.f_type as u32 == BTRFS_MAGIC;
         let uncounted_bytes = is_btrfs.then(uncounted_bytes).flatten().unwrap_or(0);
-        let bytes_of = |blocks: u64| match blocks.cast_signed() < 0 {
-            // A full XFS can briefly report a negative number.
-            true => 0,
-            false => blocks.saturating_mul(found.f_frsize as u64),
+        let bytes_of = |blocks: u64| {
+            if blocks.cast_signed() < 0 {
+                // A full XFS can briefly report a negative number.
+                0
+            } else {
+                blocks.saturating_mul(found.f_frsize as u64)
+            }
         };
         Self {
             bytes: bytes_of(found.f_blocks as u64),

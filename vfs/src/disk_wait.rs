@@ -70,9 +70,10 @@ pub(crate) fn may_wait() -> bool {
 
 /// Fails if this thread's callback [has given up](DiskWait::has_given_up).
 pub(crate) fn check_patience() -> io::Result<()> {
-    match callback().is_some_and(|callback| callback.has_given_up()) {
-        true => Err(io::ErrorKind::WouldBlock.into()),
-        false => Ok(()),
+    if callback().is_some_and(|callback| callback.has_given_up()) {
+        Err(io::ErrorKind::WouldBlock.into())
+    } else {
+        Ok(())
     }
 }
 

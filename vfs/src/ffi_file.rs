@@ -197,9 +197,10 @@ unsafe extern "C" fn main_file_size(
 /// The file locks of rollback-journal mode. No connection gets more than SHARED, so none can leave
 /// WAL mode, or conclude on close that it is the last one.
 unsafe extern "C" fn main_lock(_file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
-    match level > ffi::SQLITE_LOCK_SHARED {
-        true => ffi::SQLITE_BUSY,
-        false => ffi::SQLITE_OK,
+    if level > ffi::SQLITE_LOCK_SHARED {
+        ffi::SQLITE_BUSY
+    } else {
+        ffi::SQLITE_OK
     }
 }
 

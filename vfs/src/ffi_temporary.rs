@@ -47,9 +47,10 @@ pub(crate) static TEMPORARY_METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_m
 
 /// A full disk has its own result code, so that clients can react to it.
 fn code_of(error: &io::Error, otherwise: c_int) -> c_int {
-    match is_disk_full(error) {
-        true => ffi::SQLITE_FULL,
-        false => otherwise,
+    if is_disk_full(error) {
+        ffi::SQLITE_FULL
+    } else {
+        otherwise
     }
 }
 

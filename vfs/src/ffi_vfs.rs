@@ -205,9 +205,10 @@ unsafe extern "C" fn dl_open(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) ->
     }
     // SAFETY: SQLite passes our VFS and a path.
     let (inner, path) = unsafe { (inner_of(vfs), CStr::from_ptr(name)) };
-    match extensions::is_listed(&inner.options.extensions, path) {
-        true => extensions::open_library(path),
-        false => std::ptr::null_mut(),
+    if extensions::is_listed(&inner.options.extensions, path) {
+        extensions::open_library(path)
+    } else {
+        std::ptr::null_mut()
     }
 }
 

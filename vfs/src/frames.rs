@@ -238,9 +238,10 @@ impl Frames {
 
     /// Why a frame has no image.
     fn absence(&self, index: usize) -> FrameFault {
-        match index < self.pruned.horizon as usize {
-            true => FrameFault::Dropped,
-            false => FrameFault::Missing,
+        if index < self.pruned.horizon as usize {
+            FrameFault::Dropped
+        } else {
+            FrameFault::Missing
         }
     }
 
@@ -384,18 +385,20 @@ impl FrameStore {
     /// takes the frames has either not begun, or is detected.
     fn read_frames(&self) -> Result<RwLockReadGuard<'_, Frames>, FrameFault> {
         let frames = read_lock(&self.frames);
-        match self.is_poisoned() {
-            true => Err(FrameFault::Poisoned),
-            false => Ok(frames),
+        if self.is_poisoned() {
+            Err(FrameFault::Poisoned)
+        } else {
+            Ok(frames)
         }
     }
 
     /// The same for writing.
     fn write_frames(&self) -> Result<RwLockWriteGuard<'_, Frames>, FrameFault> {
         let frames = write_lock(&self.frames);
-        match self.is_poisoned() {
-            true => Err(FrameFault::Poisoned),
-            false => Ok(frames),
+        if self.is_poisoned() {
+            Err(FrameFault::Poisoned)
+        } else {
+            Ok(frames)
         }
     }
 

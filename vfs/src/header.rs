@@ -57,9 +57,10 @@ impl IndexHeader {
         let mut words = [0; HEADER_WORDS];
         words[VERSION_WORD] = INDEX_VERSION;
         // The fields are in memory order, and the words are native-endian.
-        words[FLAGS_WORD] = match cfg!(target_endian = "little") {
-            true => 1 | (size_code << 16),
-            false => (1 << 24) | size_code,
+        words[FLAGS_WORD] = if cfg!(target_endian = "little") {
+            1 | (size_code << 16)
+        } else {
+            (1 << 24) | size_code
         };
         words[PAGE_COUNT_WORD] = page_count;
         IndexHeader(words).sealed()

@@ -146,14 +146,15 @@ impl LockTable {
         };
         let mut spins = 0;
         loop {
-            let found = match may_write() {
-                true => match self.take(WRITE, holder) {
+            let found = if may_write() {
+                match self.take(WRITE, holder) {
                     Ok(()) => return true,
                     Err(found) => found,
-                },
+                }
+            } else {
                 // A reader that only wants to reread the header also gets here. It retries, and by
                 // then the change is complete.
-                false => self.slots[WRITE].load(Ordering::Acquire),
+                self.slots[WRITE].load(Ordering::Acquire)
             };
             if found != HELD_BY_VFS && found != HELD_FOR_HEADER {
                 return false;

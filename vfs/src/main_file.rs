@@ -188,9 +188,10 @@ impl MainFile {
         let _replacing = lock(&self.replacing);
         let count = disk_wait::read_blocking(&file, offset, into).map_err(failed)?;
         let block = self.read_checksums(block_of(number))?;
-        match self.sums.trusted(&block, number) == Some(crc32fast::hash(into)) {
-            true => Ok(count),
-            false => Err(self.corruption(number)),
+        if self.sums.trusted(&block, number) == Some(crc32fast::hash(into)) {
+            Ok(count)
+        } else {
+            Err(self.corruption(number))
         }
     }
 
@@ -345,9 +346,10 @@ impl MainFile {
             for it in run {
                 let key = (self.number, it.number);
                 self.pool.note_recent(key);
-                match it.is_verified && result.is_ok() {
-                    true => self.pool.update(key, self.page_size, &it.page),
-                    false => self.pool.forget(key, self.page_size),
+                if it.is_verified && result.is_ok() {
+                    self.pool.update(key, self.page_size, &it.page);
+                } else {
+                    self.pool.forget(key, self.page_size);
                 }
             }
             written.extend(run[..count].iter().map(|it| (it.number, it.checksum)));

@@ -216,18 +216,20 @@ impl MainHandle {
         let shared = flags & ffi::SQLITE_SHM_SHARED != 0;
         if flags & ffi::SQLITE_SHM_UNLOCK != 0 {
             let mask = (((1u32 << count) - 1) << first) as u8;
-            match shared {
-                true => self.release_shared(mask),
-                false => self.release_exclusive(mask),
+            if shared {
+                self.release_shared(mask);
+            } else {
+                self.release_exclusive(mask);
             }
             return ffi::SQLITE_OK;
         }
         if self.epoch.is_dead() {
             return ffi::SQLITE_IOERR_SHMLOCK;
         }
-        match shared {
-            true => self.lock_shared(first),
-            false => self.lock_exclusive(first, count),
+        if shared {
+            self.lock_shared(first)
+        } else {
+            self.lock_exclusive(first, count)
         }
     }
 

@@ -83,9 +83,10 @@ pub(crate) struct PagePool {
 
 impl PagePool {
     pub(crate) fn new(bytes_max: usize) -> PagePool {
-        let cache_slots = match cfg!(feature = "shuttle") {
-            false => bytes_max / PageSize::DEFAULT.as_usize(),
-            true => 4,
+        let cache_slots = if cfg!(feature = "shuttle") {
+            4
+        } else {
+            bytes_max / PageSize::DEFAULT.as_usize()
         };
         PagePool {
             bytes_max,

@@ -111,9 +111,10 @@ impl Database {
             }
         }
         self.read_file_pages(next_number..end, &mut from_file, each)?;
-        match past.epoch.is_dead() {
-            true => Err(inner.ended(FrameFault::Poisoned)),
-            false => Ok(()),
+        if past.epoch.is_dead() {
+            Err(inner.ended(FrameFault::Poisoned))
+        } else {
+            Ok(())
         }
     }
 

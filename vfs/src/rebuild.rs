@@ -23,9 +23,10 @@ impl DatabaseInner {
     ) -> Result<PageWrite, VfsError> {
         let rebuilt = self.rebuild_once(number, base, patches)?;
         // A read can fail or return wrong bytes although the page on the disk is intact.
-        match rebuilt.is_verified || !matches!(base, Image::Checkpointed) {
-            true => Ok(rebuilt),
-            false => self.rebuild_once(number, base, patches),
+        if rebuilt.is_verified || !matches!(base, Image::Checkpointed) {
+            Ok(rebuilt)
+        } else {
+            self.rebuild_once(number, base, patches)
         }
     }
 

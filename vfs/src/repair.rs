@@ -172,9 +172,10 @@ impl Database {
     }
 
     fn file_with(&self, suffix: &str) -> &ReopenedFile {
-        match suffix.is_empty() {
-            true => self.inner.file.file(),
-            false => self.inner.file.sums().file(),
+        if suffix.is_empty() {
+            self.inner.file.file()
+        } else {
+            self.inner.file.sums().file()
         }
     }
 

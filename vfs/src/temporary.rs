@@ -103,9 +103,10 @@ impl TemporaryContent {
             let spills_early = end > SMALL_BYTES_MAX.max(bytes.0.len())
                 && temporary_bytes() > BYTES_MAX.load(Ordering::Relaxed)
                 && has_spare_descriptors();
-            let spilled = match end > memory_bytes_max {
-                true => Some(spill()?),
-                false => spills_early.then(spill).and_then(Result::ok),
+            let spilled = if end > memory_bytes_max {
+                Some(spill()?)
+            } else {
+                spills_early.then(spill).and_then(Result::ok)
             };
             let Some(spilled) = spilled else {
                 bytes.resize(end.max(bytes.0.len()));

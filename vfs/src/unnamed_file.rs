@@ -64,9 +64,10 @@ impl Permit {
     /// Takes one of `permits` permits, or fails as on a full disk.
     fn take(taken: &'static AtomicUsize, permits: u64) -> io::Result<Self> {
         let permit = Self { taken };
-        match (taken.fetch_add(1, Ordering::Relaxed) as u64) < permits {
-            true => Ok(permit),
-            false => Err(io::ErrorKind::StorageFull.into()),
+        if (taken.fetch_add(1, Ordering::Relaxed) as u64) < permits {
+            Ok(permit)
+        } else {
+            Err(io::ErrorKind::StorageFull.into())
         }
     }
 }
@@ -169,9 +170,10 @@ impl UnnamedFile {
         // Waiting for a block beyond the end returns immediately, with the file's errors.
         let beyond_end = self.granted_bytes.load(Ordering::Relaxed) + GROWTH_BYTES;
         self.sync_block(beyond_end, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
-        match self.has_lost_data.load(Ordering::Relaxed) {
-            true => Err(io::Error::from_raw_os_error(libc::EIO)),
-            false => Ok(()),
+        if self.has_lost_data.load(Ordering::Relaxed) {
+            Err(io::Error::from_raw_os_error(libc::EIO))
+        } else {
+            Ok(())
         }
     }
 
@@ -274,9 +276,10 @@ pub(crate) fn sync_range(
     let code = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, flags) };
     let error = io::Error::last_os_error();
     let lost = [libc::EIO, libc::ENOSPC, libc::EDQUOT].map(Some);
-    match code != 0 && lost.contains(&error.raw_os_error()) {
-        true => Err(error),
-        false => Ok(()),
+    if code != 0 && lost.contains(&error.raw_os_error()) {
+        Err(error)
+    } else {
+        Ok(())
     }
 }
 

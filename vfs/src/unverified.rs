@@ -20,9 +20,10 @@ pub(crate) struct Unverified {
 
 impl Unverified {
     pub(crate) fn note(&mut self, number: PageNumber, is_verified: bool) {
-        match is_verified {
-            true => drop(self.pages.remove(&number)),
-            false => self.is_new |= self.pages.insert(number),
+        if is_verified {
+            self.pages.remove(&number);
+        } else {
+            self.is_new |= self.pages.insert(number);
         }
     }
 

@@ -112,9 +112,10 @@ impl WalHandle {
             }
         };
         // Checked after the read, because the file may change as soon as the epoch has ended.
-        match is_read && !self.epoch.is_dead() {
-            true => ffi::SQLITE_OK,
-            false => ffi::SQLITE_IOERR_READ,
+        if is_read && !self.epoch.is_dead() {
+            ffi::SQLITE_OK
+        } else {
+            ffi::SQLITE_IOERR_READ
         }
     }
 

@@ -231,9 +231,10 @@ impl WalIndex {
     /// The address of a region, for SQLite. A missing region is created if `extend` is set;
     /// otherwise the result is null. The address stays valid as long as this index.
     pub(crate) fn region_address(&self, region: usize, extend: bool) -> *mut c_void {
-        let found = match extend {
-            true => self.extend(region),
-            false => self.region(region),
+        let found = if extend {
+            self.extend(region)
+        } else {
+            self.region(region)
         };
         match found {
             Some(region) => Arc::as_ptr(&region).cast_mut().cast(),

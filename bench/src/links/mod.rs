@@ -149,9 +149,10 @@ impl Run {
         case: &Case,
         repetition: usize,
     ) -> Result<(), MeasureError> {
-        let length = match case.counts_disk {
-            true => Window::length_within(case.length),
-            false => case.length,
+        let length = if case.counts_disk {
+            Window::length_within(case.length)
+        } else {
+            case.length
         };
         let traffic = cluster.measure(case.mbit, case.load, length, case.counts_disk)?;
         let mut outcome = traffic.outcome;

@@ -145,9 +145,10 @@ impl PublishedRun {
     /// The name of this measurement. If many of its attempts failed, as they do in a system that
     /// rejects concurrent writers, it is that of the system's fastest number of clients.
     pub(super) fn best_instead_of(&self, name: &str) -> String {
-        match self.summary(name).is_some_and(Summary::is_failing) {
-            true => self.fastest_like(name),
-            false => name.to_owned(),
+        if self.summary(name).is_some_and(Summary::is_failing) {
+            self.fastest_like(name)
+        } else {
+            name.to_owned()
         }
     }
 

@@ -188,9 +188,10 @@ fn by_system(
         .into_iter()
         .chain(columns.iter().map(|it| it.0))
         .collect();
-    match rows.is_empty() {
-        true => Err(format!("the run lacks {}", columns[0].1)),
-        false => Ok(table(&header, &rows)),
+    if rows.is_empty() {
+        Err(format!("the run lacks {}", columns[0].1))
+    } else {
+        Ok(table(&header, &rows))
     }
 }
 

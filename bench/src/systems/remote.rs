@@ -210,9 +210,12 @@ impl<C: Client> System for Remote<C> {
         } = self;
         load::fail_over::<C>(addresses, |leader| {
             let mut all = nodes.iter_mut().zip(&*addresses);
-            all.try_for_each(|(node, address)| match *address == leader {
-                true => node.signal(signal),
-                false => Ok(()),
+            all.try_for_each(|(node, address)| {
+                if *address == leader {
+                    node.signal(signal)
+                } else {
+                    Ok(())
+                }
             })
         })
     }

@@ -113,11 +113,12 @@ fn disk_of(directory: &Path) -> io::Result<String> {
         rustix::fs::minor(device)
     );
     let block = Path::new("/sys/dev/block").join(&number);
-    match block.join("partition").exists() {
-        true => Ok(std::fs::read_to_string(block.join("../dev"))?
+    if block.join("partition").exists() {
+        Ok(std::fs::read_to_string(block.join("../dev"))?
             .trim()
-            .to_owned()),
-        false => Ok(number),
+            .to_owned())
+    } else {
+        Ok(number)
     }
 }
 

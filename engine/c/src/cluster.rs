@@ -18,13 +18,14 @@ pub extern "C" fn ringlite_node_wait_for_leadership(
 ) -> c_int {
     call(|| {
         let timeout = Duration::from_millis(timeout_ms.into());
-        match (non_null(node, "node")?.node).wait_for_leadership(leading, timeout)? {
-            true => Ok(()),
-            false => Err(Error {
+        if (non_null(node, "node")?.node).wait_for_leadership(leading, timeout)? {
+            Ok(())
+        } else {
+            Err(Error {
                 kind: ErrorKind::Retry,
                 code: rusqlite::ffi::SQLITE_BUSY,
                 message: "leadership has not changed within the timeout".into(),
-            }),
+            })
         }
     })
 }

@@ -35,7 +35,7 @@ const BATCH_BYTES: usize = 256 << 10;
 ///
 /// For concurrent work, give each task a [`new_session`](Self::new_session). Dropping a session
 /// rolls back its transaction.
-pub struct AsyncClient(ClientSession);
+pub struct AsyncClient(Box<ClientSession>);
 
 impl AsyncClient {
     /// Connects through any of `addresses`, and creates the database if it does not exist.
@@ -63,17 +63,15 @@ impl AsyncClient {
     async fn dial(addresses: &[String], database: &str, transport: Transport) -> Result<Self> {
         let session = ClientSession::new(Cluster::new(addresses.to_vec(), transport, database));
         session.open(true).await?;
-        Ok(Self(session))
+        Ok(Self(session.into()))
     }
 
     /// Returns another session, which starts with this one's PRAGMAs. It takes no round trip, and
     /// shares the network connection.
     #[must_use]
     pub fn new_session(&self) -> Self {
-        Self(
-            self.0
-                .fork(self.0.scope().options, self.0.calls().settings()),
-        )
+        let (options, settings) = (self.0.scope().options, self.0.calls().settings());
+        Self(self.0.fork(options, settings).into())
     }
 
     /// Rolls back any transaction, and continues in a new session with the same PRAGMAs. Call it
@@ -158,7 +156,7 @@ impl AsyncClient {
         } else {
             Work::query(sql, values)
         };
-        let client = &self.0;
+        let client = &*self.0;
         let batches = futures_lite::stream::try_unfold(Some(work), move |work| async move {
             let Some(work) = work else { return Ok(None) };
             let batch = client.run(&work).await?.into_rows();

@@ -125,13 +125,14 @@ struct Mismatch {
 
 impl Mismatch {
     fn within(self, place: std::fmt::Arguments<'_>) -> Self {
-        match self.has_location {
-            true => self,
-            false => Self {
+        if self.has_location {
+            self
+        } else {
+            Self {
                 what: format!("{place}: {}", self.what),
                 has_location: true,
                 ..self
-            },
+            }
         }
     }
 
@@ -236,9 +237,10 @@ impl<'de, 'a> Columns<'de, 'a> {
     fn name(&self) -> &'de str {
         let name = self.row.columns()[self.next].name.as_str();
         let in_any_case = |field: &&&str| field.eq_ignore_ascii_case(name);
-        match self.fields.contains(&name) {
-            true => name,
-            false => self.fields.iter().find(in_any_case).unwrap_or(&name),
+        if self.fields.contains(&name) {
+            name
+        } else {
+            self.fields.iter().find(in_any_case).unwrap_or(&name)
         }
     }
 
@@ -255,12 +257,11 @@ impl<'de> MapAccess<'de> for Columns<'de, '_> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Mismatch> {
-        match self.is_empty() {
-            true => Ok(None),
-            false => {
-                let (name, is_field) = (self.name(), &mut self.is_typed);
-                seed.deserialize(Name { name, is_field }).map(Some)
-            }
+        if self.is_empty() {
+            Ok(None)
+        } else {
+            let (name, is_field) = (self.name(), &mut self.is_typed);
+            seed.deserialize(Name { name, is_field }).map(Some)
         }
     }
 
@@ -276,9 +277,10 @@ impl<'de> SeqAccess<'de> for Columns<'de, '_> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Mismatch> {
-        match self.is_empty() {
-            true => Ok(None),
-            false => self.take(seed).map(Some),
+        if self.is_empty() {
+            Ok(None)
+        } else {
+            self.take(seed).map(Some)
         }
     }
 }
@@ -358,9 +360,10 @@ impl<'de> Deserializer<'de> for Columns<'de, '_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        match self.has_one() {
-            true => self.read(0, |cell| cell.deserialize_enum(name, variants, visitor)),
-            false => visitor.visit_map(self),
+        if self.has_one() {
+            self.read(0, |cell| cell.deserialize_enum(name, variants, visitor))
+        } else {
+            visitor.visit_map(self)
         }
     }
 

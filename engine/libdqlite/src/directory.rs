@@ -118,9 +118,10 @@ impl Directory {
     pub(crate) fn check_files_unused(&self) -> Result<()> {
         let names = self.dqlite_files().map_err(Error::io("read", &self.0))?;
         let mut segments = names.iter().filter(|name| name.starts_with("open-"));
-        match segments.any(|name| is_open_for_writing(&self.0.join(name))) {
-            true => Err(self.in_use()),
-            false => Ok(()),
+        if segments.any(|name| is_open_for_writing(&self.0.join(name))) {
+            Err(self.in_use())
+        } else {
+            Ok(())
         }
     }
 

@@ -55,9 +55,12 @@ fn call(handle: Option<&Handle>, work: impl FnOnce(&mut Node) -> Result<()>) -> 
 
 /// Accepts a hint for dqlite's storage, if it is valid.
 fn hint(handle: Option<&Handle>, is_valid: bool, rule: &str) -> c_int {
-    call(handle, |node| match is_valid {
-        true => node.check_stopped(),
-        false => Err(Error::misuse(rule)),
+    call(handle, |node| {
+        if is_valid {
+            node.check_stopped()
+        } else {
+            Err(Error::misuse(rule))
+        }
     })
 }
 

@@ -67,9 +67,10 @@ pub(crate) fn interruptible<T: Send>(
     py: Python<'_>,
     work: impl FnOnce(&mut Waiting) -> Result<T> + Send,
 ) -> PyResult<T> {
-    let mut waiting = match is_main_thread(py)? {
-        true => Waiting::unless(is_signalled),
-        false => Waiting::blindly(),
+    let mut waiting = if is_main_thread(py)? {
+        Waiting::unless(is_signalled)
+    } else {
+        Waiting::blindly()
     };
     let result = py.detach(|| work(&mut waiting));
     match SIGNALLED.take() {

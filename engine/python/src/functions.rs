@@ -37,9 +37,10 @@ pub(crate) fn scalar((name, arguments, is_deterministic, callable): Scalar) -> F
             to_result(&callable.bind(py).call1(to_tuple(py, arguments)?)?)
         })
     });
-    match is_deterministic {
-        true => function.deterministic(),
-        false => function,
+    if is_deterministic {
+        function.deterministic()
+    } else {
+        function
     }
 }
 

@@ -66,9 +66,10 @@ impl Session {
         Self {
             losses,
             read_level,
-            shared: match has_node {
-                true => OfProcess::new(shared),
-                false => OfProcess::inheritable(shared),
+            shared: if has_node {
+                OfProcess::new(shared)
+            } else {
+                OfProcess::inheritable(shared)
             },
         }
     }

@@ -77,9 +77,10 @@ impl Iterator for Chunks<'_, '_> {
                 Err(error) => self.error = Some(error),
             }
         }
-        match chunk.is_empty() {
-            true => self.error.take().map(Err),
-            false => Some(Ok(chunk)),
+        if chunk.is_empty() {
+            self.error.take().map(Err)
+        } else {
+            Some(Ok(chunk))
         }
     }
 }

@@ -67,9 +67,12 @@ fn compile(source: &Path, library: &[u8]) {
 /// The flags that libsqlite3-sys takes from the environment, each with `-D` or `-U`.
 fn user_flags() -> Vec<String> {
     let flags = variable("LIBSQLITE3_FLAGS").unwrap_or_default();
-    let complete = |flag: &str| match flag.starts_with("-D") || flag.starts_with("-U") {
-        true => flag.to_owned(),
-        false => format!("-D{flag}"),
+    let complete = |flag: &str| {
+        if flag.starts_with("-D") || flag.starts_with("-U") {
+            flag.to_owned()
+        } else {
+            format!("-D{flag}")
+        }
     };
     flags.split_whitespace().map(complete).collect()
 }

@@ -374,11 +374,12 @@ impl Connection for RingliteConnection {
             backend.probe().await.map_err(database_error)?;
             self.replied = Some(Instant::now());
         }
-        match backend.session.is_lost() {
-            true => Err(database_error(ringlite_types::Error::NotLeader {
+        if backend.session.is_lost() {
+            Err(database_error(ringlite_types::Error::NotLeader {
                 leader: None,
-            })),
-            false => Ok(()),
+            }))
+        } else {
+            Ok(())
         }
     }
 

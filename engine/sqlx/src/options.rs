@@ -177,9 +177,10 @@ impl RingliteConnectOptions {
     fn change_sharing(mut self, change: impl FnOnce(&mut Self)) -> Self {
         let before = self.temporary();
         change(&mut self);
-        match self.temporary() == before {
-            true => self,
-            false => self.with_new_template(),
+        if self.temporary() == before {
+            self
+        } else {
+            self.with_new_template()
         }
     }
 

@@ -64,9 +64,10 @@ impl Session {
                 message: "a rollback has failed on this connection: use another one".to_owned(),
             }));
         }
-        match self.is_aborted() {
-            true => Err(database_error(transaction_aborted())),
-            false => Ok(()),
+        if self.is_aborted() {
+            Err(database_error(transaction_aborted()))
+        } else {
+            Ok(())
         }
     }
 

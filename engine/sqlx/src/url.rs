@@ -109,9 +109,10 @@ pub(crate) fn parse(url: &str) -> Result<Parsed, String> {
     }
     // SQLite shares a database by its name only if that is a URI.
     let is_shared = path.starts_with("file:") && is_shared.unwrap_or(mode == Mode::Memory);
-    Ok(Parsed::Temporary(match is_shared {
-        true => Temporary::Named(path.to_owned()),
-        false => Temporary::generate(),
+    Ok(Parsed::Temporary(if is_shared {
+        Temporary::Named(path.to_owned())
+    } else {
+        Temporary::generate()
     }))
 }
 
@@ -203,9 +204,10 @@ fn decode(text: &str) -> Result<String, String> {
 
 fn with_port(host: &str) -> Result<String, String> {
     let after_brackets = host.rsplit(']').next().unwrap_or(host);
-    let address = match after_brackets.contains(':') {
-        true => host.to_owned(),
-        false => format!("{host}:{PORT_DEFAULT}"),
+    let address = if after_brackets.contains(':') {
+        host.to_owned()
+    } else {
+        format!("{host}:{PORT_DEFAULT}")
     };
     match ringlite_types::check_address(&address) {
         Ok(()) => Ok(address),

@@ -63,9 +63,10 @@ fn only_a_recovery_replaces_a_lost_identity() {
         node.unwrap().stop().unwrap();
         let before = open(data.path()).unwrap().identity().clone();
         let path = data.path().join("identity");
-        match is_missing {
-            true => std::fs::remove_file(&path).unwrap(),
-            false => std::fs::write(&path, [0xff; 100]).unwrap(),
+        if is_missing {
+            std::fs::remove_file(&path).unwrap();
+        } else {
+            std::fs::write(&path, [0xff; 100]).unwrap();
         }
         let opened = open(data.path());
         assert!(matches!(opened, Err(StorageError::IdentityLost { .. })));

@@ -264,11 +264,14 @@ fn what_runs_at_the_leader_can_be_interrupted() {
         assert_eq!(integer(&database, "SELECT count(*) FROM t"), round);
         for write in [false, true] {
             std::thread::scope(|scope| {
-                let runs = scope.spawn(|| match write {
-                    true => database
-                        .execute(&format!("INSERT INTO t {ENDLESS}"), ())
-                        .map(drop),
-                    false => database.query(ENDLESS, ()).map(drop),
+                let runs = scope.spawn(|| {
+                    if write {
+                        database
+                            .execute(&format!("INSERT INTO t {ENDLESS}"), ())
+                            .map(drop)
+                    } else {
+                        database.query(ENDLESS, ()).map(drop)
+                    }
                 });
                 std::thread::sleep(Duration::from_millis(100));
                 let began = Instant::now();

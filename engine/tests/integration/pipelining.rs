@@ -28,9 +28,10 @@ fn finish<T>(calls: Vec<Call<'_, T>>) -> Vec<Result<T, Error>> {
                 *result = Some(ready);
             }
         }
-        match calls.iter().all(|(_, result)| result.is_some()) {
-            true => std::task::Poll::Ready(()),
-            false => std::task::Poll::Pending,
+        if calls.iter().all(|(_, result)| result.is_some()) {
+            std::task::Poll::Ready(())
+        } else {
+            std::task::Poll::Pending
         }
     }));
     calls.into_iter().filter_map(|(_, result)| result).collect()

@@ -42,9 +42,10 @@ pub struct Report {
 impl Report {
     /// No two nodes have the same rank. Among equal logs, a voter's is preferred.
     fn rank(&self) -> (EntryId, bool, NodeId) {
-        match mutation!(LogsNotCompared) {
-            true => (EntryId::default(), self.is_voter, self.id),
-            false => (self.last, self.is_voter, self.id),
+        if mutation!(LogsNotCompared) {
+            (EntryId::default(), self.is_voter, self.id)
+        } else {
+            (self.last, self.is_voter, self.id)
         }
     }
 

@@ -219,9 +219,10 @@ impl Seeker {
         if !is_founded && !answers.iter().any(has_given_up) {
             return Decision::Wait(Obstacle::Proposer(proposer.clone()));
         }
-        self.state = match clusters.is_empty() {
-            true => State::Searching,
-            false => State::Joining,
+        self.state = if clusters.is_empty() {
+            State::Searching
+        } else {
+            State::Joining
         };
         Decision::KeepPledge
     }
@@ -250,9 +251,10 @@ impl Seeker {
         let has_pledged = |(_, pledged): &(_, Option<Proposal>)| {
             *pledged == Some(proposal) || mutation!(FoundedWithoutPledges)
         };
-        Ok(match found[1..].iter().all(has_pledged) {
-            true => Decision::Bootstrap(Pledge { proposal, founders }),
-            false => Decision::Wait(Obstacle::Disagreement),
+        Ok(if found[1..].iter().all(has_pledged) {
+            Decision::Bootstrap(Pledge { proposal, founders })
+        } else {
+            Decision::Wait(Obstacle::Disagreement)
         })
     }
 
@@ -280,9 +282,10 @@ impl Seeker {
         if found.len() < self.expected {
             return Err(Obstacle::TooFew { found: found.len() });
         }
-        match found.iter().any(|(node, _)| **node == self.own) {
-            true => Ok(found),
-            false => Err(Obstacle::Unlisted),
+        if found.iter().any(|(node, _)| **node == self.own) {
+            Ok(found)
+        } else {
+            Err(Obstacle::Unlisted)
         }
     }
 

@@ -120,9 +120,10 @@ impl Raft {
             _ => LOST_RETRY_TICKS,
         };
         // A node that campaigned in a leadership transfer may still be bound by the leader's lease.
-        let promised = match self.has_leases() {
-            true => self.config.election_timeout_ticks_min,
-            false => 0,
+        let promised = if self.has_leases() {
+            self.config.election_timeout_ticks_min
+        } else {
+            0
         };
         let promised = promised.saturating_sub(self.timers.leader_silent);
         self.timers.election = 0;

@@ -188,9 +188,10 @@ impl Raft {
     pub(super) fn update_matched_by_all(&mut self) {
         let peers = self.peers.values().filter(|peer| peer.role.replicates());
         let own = self.io.durable().min(self.log.commit());
-        let least = match mutation!(CutBeyondTheSlowest) {
-            true => LogIndex::max,
-            false => LogIndex::min,
+        let least = if mutation!(CutBeyondTheSlowest) {
+            LogIndex::max
+        } else {
+            LogIndex::min
         };
         self.matched_by_all = peers.map(|peer| peer.match_index).fold(own, least);
         self.evict();

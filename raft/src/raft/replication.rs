@@ -54,9 +54,10 @@ impl Raft {
         let commit = self.log.commit().min(progress.match_index);
         progress.sent_commit = progress.sent_commit.max(commit);
         // A peer that gets no entries learns from 0 that its data is not current.
-        let commit = match progress.role.replicates() && progress.mode != Mode::Snapshot {
-            true => commit,
-            false => LogIndex::ZERO,
+        let commit = if progress.role.replicates() && progress.mode != Mode::Snapshot {
+            commit
+        } else {
+            LogIndex::ZERO
         };
         let matched_by_all = self.matched_by_all;
         self.send(

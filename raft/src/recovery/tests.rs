@@ -194,9 +194,10 @@ fn evidence(outcome: Result<RecoveredLog, Failure>, wanted: u64) -> Evidence {
     let (found, fault) = expect_corrupt(outcome);
     assert_eq!(fault.index.0, wanted, "{fault}");
     // It ends before the fault, but never before its base.
-    let kept = match fault.invalidated_from_is_unknown {
-        true => found.commit,
-        false => fault.index.prev(),
+    let kept = if fault.invalidated_from_is_unknown {
+        found.commit
+    } else {
+        fault.index.prev()
     };
     assert_eq!(found.last, kept.max(found.base.index));
     fault.evidence

@@ -168,9 +168,10 @@ fn main() -> ExitCode {
     let range = arguments
         .seed
         .map_or(arguments.seeds, |seed| seed..seed + 1);
-    let times = match arguments.seed.is_some() || arguments.twice {
-        true => 2,
-        false => 1,
+    let times = if arguments.seed.is_some() || arguments.twice {
+        2
+    } else {
+        1
     };
     let seeds = range.flat_map(|seed| std::iter::repeat_n(seed, times));
     let count = seeds.clone().count() as u64;

@@ -297,8 +297,9 @@ fn main() -> io::Result<ExitCode> {
     let failed = count(|outcome| matches!(outcome, Outcome::Failed(_)));
     let omitted = outcomes.len() - passed - failed;
     println!("{passed} passed, {failed} failed, {omitted} skipped");
-    Ok(match failed == 0 && !outcomes.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if failed == 0 && !outcomes.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }

@@ -211,9 +211,10 @@ impl Drop for Mounted<'_> {
 /// has a copy of the mount, and the kernel unmounts those when the mount point is removed.
 fn unmount_everywhere(path: &Path) -> io::Result<()> {
     rustix::mount::unmount(path, UnmountFlags::empty())?;
-    match path.is_dir() {
-        true => fs::remove_dir(path),
-        false => fs::remove_file(path),
+    if path.is_dir() {
+        fs::remove_dir(path)
+    } else {
+        fs::remove_file(path)
     }
 }
 

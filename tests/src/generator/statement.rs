@@ -285,9 +285,10 @@ impl Generator {
                 };
                 // Within a transaction, Ringlite defers the foreign key actions of a DROP.
                 let refers = |child: &String| child.contains(&table.name);
-                match schema.in_transaction && schema.children.iter().any(refers) {
-                    true => format!("DELETE FROM {}", table.name),
-                    false => format!("DROP {kind} {}", table.name),
+                if schema.in_transaction && schema.children.iter().any(refers) {
+                    format!("DELETE FROM {}", table.name)
+                } else {
+                    format!("DROP {kind} {}", table.name)
                 }
             }
         }
@@ -449,9 +450,10 @@ impl Generator {
                 format!("VALUES {rows}")
             }
         };
-        let upsert = match verb == "INSERT" && self.random.percent(20) {
-            true => self.upsert(&columns),
-            false => String::new(),
+        let upsert = if verb == "INSERT" && self.random.percent(20) {
+            self.upsert(&columns)
+        } else {
+            String::new()
         };
         let returning = self.returning(table);
         format!("{into} ({}) {rows}{upsert}{returning}", columns.join(", "))

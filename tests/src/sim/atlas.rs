@@ -78,9 +78,10 @@ impl Atlas {
 
     /// The node has started, and found what is damaged.
     pub(super) fn started(&mut self, at: usize, owes: bool) {
-        let condition = match owes {
-            true => Condition::Owing,
-            false => Condition::Whole,
+        let condition = if owes {
+            Condition::Owing
+        } else {
+            Condition::Whole
         };
         self.set(at, condition);
     }

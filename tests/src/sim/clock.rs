@@ -52,9 +52,10 @@ impl Clock {
                 self.due = now * 1000 + period;
             }
         }
-        match self.gives_all {
-            true => passed,
-            false => passed.min(TICKS_AT_ONCE_MAX),
+        if self.gives_all {
+            passed
+        } else {
+            passed.min(TICKS_AT_ONCE_MAX)
         }
     }
 

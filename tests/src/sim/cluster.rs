@@ -85,9 +85,10 @@ fn new_directory() -> tempfile::TempDir {
     let shared_memory = std::path::Path::new("/dev/shm");
     let mut builder = tempfile::Builder::new();
     builder.prefix("ringlite-sim-");
-    let directory = match shared_memory.is_dir() {
-        true => builder.tempdir_in(shared_memory),
-        false => builder.tempdir(),
+    let directory = if shared_memory.is_dir() {
+        builder.tempdir_in(shared_memory)
+    } else {
+        builder.tempdir()
     };
     directory.expect("a directory")
 }

@@ -42,9 +42,10 @@ pub(super) fn run(seed: u64, tally: &mut Tally) {
         let mut nodes = stopped_cluster(&mut random, storm_steps);
         for now in 0..storm_steps + HEALING_STEPS {
             for at in 0..nodes.len() {
-                match now < storm_steps {
-                    true => disturb(&mut nodes, at, now, &mut random),
-                    false => (nodes[at].down_until, nodes[at].unreachable) = (0, Vec::new()),
+                if now < storm_steps {
+                    disturb(&mut nodes, at, now, &mut random);
+                } else {
+                    (nodes[at].down_until, nodes[at].unreachable) = (0, Vec::new());
                 }
                 step(&mut nodes, at, now, &mut random);
             }

@@ -221,9 +221,10 @@ impl Cluster {
         let counters = &mut self.counters;
         let random = &mut counters.random;
         let any = random.below(self.nodes.len() as u64) as usize;
-        let node = match call.write.shape == Shape::Closure && !call.is_in_doubt {
-            true => counters.clients[client].home,
-            false => leader.filter(|_| random.per_mille(850)).unwrap_or(any),
+        let node = if call.write.shape == Shape::Closure && !call.is_in_doubt {
+            counters.clients[client].home
+        } else {
+            leader.filter(|_| random.per_mille(850)).unwrap_or(any)
         };
         call.acts_at = now + random.one_of(&[5, 40, 150]);
         counters.sessions += 1;

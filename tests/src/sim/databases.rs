@@ -151,9 +151,10 @@ impl Databases {
             let done = Input::Checkpointed {
                 database,
                 end: filing.end,
-                obstacle: match filing.lacks_room {
-                    true => Obstacle::FullDisk,
-                    false => self.sql.checkpoint_obstacle(database),
+                obstacle: if filing.lacks_room {
+                    Obstacle::FullDisk
+                } else {
+                    self.sql.checkpoint_obstacle(database)
                 },
                 has_unverified_pages: (self.sql.database(database))
                     .is_ok_and(|it| it.has_unverified_pages()),

@@ -203,9 +203,10 @@ impl Start {
             let answers = std::mem::take(&mut process.answers);
             let decision = process.seeker.decide(&answers);
             let pledge = process.seeker.pledge().cloned();
-            match self.fails() {
-                true => self.crash(at),
-                false => self.carry_out(at, decision, pledge, &answers),
+            if self.fails() {
+                self.crash(at);
+            } else {
+                self.carry_out(at, decision, pledge, &answers);
             }
         }
     }

@@ -56,9 +56,10 @@ impl Faults {
             pause: random.one_of(&[0, 30, 100]),
             transfer: random.one_of(&[0, 20, 60]) * by_chance,
             stop: random.one_of(&[0, 10, 20]) * by_chance,
-            membership: match settings.churns {
-                true => random.one_of(&[30, 80]),
-                false => 0,
+            membership: if settings.churns {
+                random.one_of(&[30, 80])
+            } else {
+                0
             },
             clock_jump: random.one_of(&[0, 10, 50]),
             slow_disk: random.one_of(&[0, 20, 50]),
@@ -285,18 +286,20 @@ impl Cluster {
         let at = leader.filter(|_| random.per_mille(300)).unwrap_or(at);
         let election = u64::from(self.settings.election_ticks_max) * super::clock::TICK;
         let is_long = random.per_mille(500);
-        let length = match is_long {
-            true => random.between(election, 3 * election),
-            false => random.between(2, election / 2),
+        let length = if is_long {
+            random.between(election, 3 * election)
+        } else {
+            random.between(2, election / 2)
         };
         let until = self.now + length;
         let crashes = random.per_mille(200);
         let soon = until + random.between(1, 6);
         let node = &mut self.nodes[at];
         if node.process.is_some() {
-            self.tally.count(match is_long {
-                true => Kind::LongPause,
-                false => Kind::ShortPause,
+            self.tally.count(if is_long {
+                Kind::LongPause
+            } else {
+                Kind::ShortPause
             });
             node.stands_still_until = until;
             node.crashes_at = crashes.then_some(soon);

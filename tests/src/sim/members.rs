@@ -78,9 +78,10 @@ impl Cluster {
                 self.tally.count(Kind::Replaced);
                 self.retire(at);
                 let address = self.nodes[at].identity.address.clone();
-                match self.random.per_mille(500) {
-                    true => self.strangers.push(Stranger { was: at, address }),
-                    false => self.send_newcomer(address),
+                if self.random.per_mille(500) {
+                    self.strangers.push(Stranger { was: at, address });
+                } else {
+                    self.send_newcomer(address);
                 }
             }
             5..8 if may_change => {

@@ -288,9 +288,10 @@ impl Node {
         self.tally
             .add(Kind::TornLog, u64::from(recovered.is_torn()));
         let members = recovered.manifest.configuration.clone();
-        let members = match members.members().is_empty() {
-            true => self.identity.bootstrap(),
-            false => members,
+        let members = if members.members().is_empty() {
+            self.identity.bootstrap()
+        } else {
+            members
         };
         self.told.replaced(found.log.base, members);
         let entries = found.committed.iter().chain(&found.log.tail);

@@ -40,9 +40,10 @@ impl Pace {
     /// Now and then requests take so long that a turn has no time for all of them; and rarely a
     /// single step takes up to `slow_us_max`.
     pub(crate) fn drawn(random: &mut Random, slow_us_max: u64) -> Pace {
-        let look_us = match random.per_mille(300) {
-            true => random.below(STAGE_TIME_MAX_US),
-            false => 0,
+        let look_us = if random.per_mille(300) {
+            random.below(STAGE_TIME_MAX_US)
+        } else {
+            0
         };
         let is_slow = slow_us_max > 0 && random.per_mille(5);
         Pace {

@@ -100,16 +100,18 @@ impl Settings {
             clocks_differ,
             fast_ids: [0, 0, 0, 0, 2, 0, 0, 0, 0, 99][seed as usize % 10],
             churns,
-            roles: match churns {
-                true => RoleTargets {
+            roles: if churns {
+                RoleTargets {
                     voters: random.one_of(&[1, 3, 3, 5]),
                     standbys: random.one_of(&[0, 1, 3]),
-                },
-                false => steady_roles(size, scheme),
+                }
+            } else {
+                steady_roles(size, scheme)
             },
-            voter_gone_ticks: match churns {
-                true => random.one_of(&[60, 150]),
-                false => 6_000,
+            voter_gone_ticks: if churns {
+                random.one_of(&[60, 150])
+            } else {
+                6_000
             },
             lag_entries_max: random.one_of(&[3, 1024]),
             storm_units: random.one_of(&[2_000, 3_000, 4_000, 4_000, 6_000]),

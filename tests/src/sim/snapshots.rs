@@ -200,9 +200,10 @@ impl Cluster {
                 return verdict;
             }
         }
-        match self.stands_still(from) {
-            true => Verdict::Goes,
-            false => self.leader_acts(at, connection),
+        if self.stands_still(from) {
+            Verdict::Goes
+        } else {
+            self.leader_acts(at, connection)
         }
     }
 
@@ -536,9 +537,10 @@ impl Cluster {
             bytes[place] ^= 1 << self.random.below(8);
         }
         // What is lost is sent again, and what comes behind it waits.
-        let delay = match self.network.is_bad(&mut self.random) {
-            true => self.random.between(3, 40),
-            false => self.random.between(1, 2),
+        let delay = if self.network.is_bad(&mut self.random) {
+            self.random.between(3, 40)
+        } else {
+            self.random.between(1, 2)
         };
         let before = pipe.0.back().map_or(0, |(due, _)| *due);
         pipe.0.push_back((before.max(self.now + delay), bytes));

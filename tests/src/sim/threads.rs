@@ -244,12 +244,13 @@ fn run(lent: &BorrowedConnection, text: &str) -> Result<Reply> {
     }
     let columns = running.columns.clone();
     let executed: Executed = running.end()?;
-    Ok(match columns.is_empty() {
-        true => Reply::Executed(executed),
-        false => Reply::Rows(RowBatch {
+    Ok(if columns.is_empty() {
+        Reply::Executed(executed)
+    } else {
+        Reply::Rows(RowBatch {
             columns,
             rows,
             complete: true,
-        }),
+        })
     })
 }

@@ -19,9 +19,10 @@ pub(super) const NEXT_LEVEL: FormatLevel = FormatLevel(FormatLevel::NEWEST.0 + 1
 impl Cluster {
     /// A node is about to start, perhaps with the newer version.
     pub(super) fn perhaps_upgrade(&mut self, at: usize) {
-        let per_mille = match self.is_too_old(at) {
-            true => STOPS_PER_MILLE,
-            false => UPGRADES_PER_MILLE,
+        let per_mille = if self.is_too_old(at) {
+            STOPS_PER_MILLE
+        } else {
+            UPGRADES_PER_MILLE
         };
         if self.is_stormy && self.random.per_mille(per_mille) {
             self.upgrade(at);
@@ -54,9 +55,10 @@ impl Cluster {
     /// The version of a node that is about to join: the cluster's, or else either of the two.
     pub(super) fn version_of_newcomer(&mut self) -> FormatLevel {
         let either = self.random.one_of(&[FormatLevel::NEWEST, NEXT_LEVEL]);
-        match self.is_too_old(0) {
-            true => self.nodes[0].format_level_max,
-            false => either,
+        if self.is_too_old(0) {
+            self.nodes[0].format_level_max
+        } else {
+            either
         }
     }
 

@@ -169,9 +169,10 @@ impl Cluster {
             false => (copy.pages.len(), Kind::ForeignFile),
         };
         std::fs::write(&path, &copy.pages[..length]).expect("a file");
-        match kind == Kind::FileTruncated || random.per_mille(500) {
-            true => remove(&checksums),
-            false => std::fs::write(checksums, &copy.checksums).expect("a file"),
+        if kind == Kind::FileTruncated || random.per_mille(500) {
+            remove(&checksums);
+        } else {
+            std::fs::write(checksums, &copy.checksums).expect("a file");
         }
         self.tally.count(kind);
     }

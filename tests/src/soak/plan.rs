@@ -134,9 +134,10 @@ impl Episode {
             steps.push(Step {
                 fault,
                 delay: Duration::from_millis(random.u64(0..3_000)),
-                duration: match is_lasting {
-                    true => LASTING,
-                    false => Duration::from_millis(random.u64(500..8_000)),
+                duration: if is_lasting {
+                    LASTING
+                } else {
+                    Duration::from_millis(random.u64(500..8_000))
                 },
                 rank: random.usize(..nodes) * random.usize(0..2),
                 seed: random.u64(..),

@@ -240,9 +240,10 @@ impl Http {
         let request = request.content_type("application/json");
         let mut response = request.send(body.to_string())?;
         let text = response.body_mut().read_to_string()?;
-        match response.status().is_success() {
-            true => Ok(serde_json::from_str(&text)?),
-            false => Err(format!("{}: {text}", response.status()).into()),
+        if response.status().is_success() {
+            Ok(serde_json::from_str(&text)?)
+        } else {
+            Err(format!("{}: {text}", response.status()).into())
         }
     }
 
@@ -250,9 +251,10 @@ impl Http {
     fn rqlite(&self, path: &str, sql: &str) -> Result<Value> {
         let response = self.post(path, &json!([sql]))?;
         let result = &response["results"][0];
-        match result.is_object() && result.get("error").is_none() {
-            true => Ok(result.clone()),
-            false => Err(response.to_string().into()),
+        if result.is_object() && result.get("error").is_none() {
+            Ok(result.clone())
+        } else {
+            Err(response.to_string().into())
         }
     }
 

@@ -35,9 +35,12 @@ fn assert_has_row(nodes: &Nodes) {
 /// Starts a node, which must stop with these words in its last line.
 fn assert_refuses(nodes: &mut Nodes, number: usize, words: &str) {
     nodes.restart(number);
-    wait_until("an exit", || match nodes.has_exited(number) {
-        true => Ok(()),
-        false => Err(nodes.words(number)),
+    wait_until("an exit", || {
+        if nodes.has_exited(number) {
+            Ok(())
+        } else {
+            Err(nodes.words(number))
+        }
     });
     nodes.kill(number);
     let log = nodes.words(number);

@@ -242,9 +242,12 @@ fn fill(rows: usize) -> String {
 /// All files below a directory, sorted.
 fn files_in(directory: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let below = |path: PathBuf| match path.is_dir() {
-        true => files_in(&path),
-        false => vec![path],
+    let below = |path: PathBuf| {
+        if path.is_dir() {
+            files_in(&path)
+        } else {
+            vec![path]
+        }
     };
     let mut files: Vec<_> = entries.flat_map(|entry| below(entry.path())).collect();
     files.retain(|file| {

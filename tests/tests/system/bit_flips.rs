@@ -683,9 +683,10 @@ fn a_node_that_is_alone_gets_over_the_loss_of_its_identity() {
     for is_missing in [false, true] {
         insert(&mut client, &mut next, 10);
         cluster.kill(1);
-        match is_missing {
-            true => std::fs::remove_file(&identity).unwrap(),
-            false => segments::flip_a_bit(&identity, 12),
+        if is_missing {
+            std::fs::remove_file(&identity).unwrap();
+        } else {
+            segments::flip_a_bit(&identity, 12);
         }
         let finished = run(&["serve", "--listen", "127.0.0.1:0"]);
         let way_out = format!("ringlite recover {}", data.display());

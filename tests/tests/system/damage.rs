@@ -579,9 +579,10 @@ fn recover_drops_databases_whose_files_are_gone() {
     let files = nodes.nodes[0].data.join("shard-0/databases");
     // The file system may have no extended attributes, which identify a file's database.
     let is_marked = rustix::fs::listxattr(files.join(SOUND), &mut [0_u8; 256]).unwrap_or(0) > 0;
-    match is_marked {
-        true => std::fs::rename(files.join("dropped"), files.join("replaced")).unwrap(),
-        false => (names[..2].iter()).for_each(|at| std::fs::remove_file(files.join(at)).unwrap()),
+    if is_marked {
+        std::fs::rename(files.join("dropped"), files.join("replaced")).unwrap();
+    } else {
+        (names[..2].iter()).for_each(|at| std::fs::remove_file(files.join(at)).unwrap());
     }
     let report = nodes.recover(0).stderr;
     for name in names {

@@ -64,9 +64,10 @@ fn go_on(database: &Database, writes: bool, log: &Path) {
     let mut log = File::options().append(true).create(true).open(log).unwrap();
     for round in 0..usize::MAX {
         let begun = now();
-        let told = match writes {
-            true => count(database),
-            false => look(database, round),
+        let told = if writes {
+            count(database)
+        } else {
+            look(database, round)
         };
         match told {
             Ok(value) => writeln!(log, "{} {begun} {} {value}", u8::from(writes), now()).unwrap(),

@@ -374,9 +374,10 @@ fn a_follower_with_a_used_up_quota_waits_to_create_a_database() {
             SmallDisk::for_node_with(directory, node, 8 * DISK_BYTES, kind)
         });
         site.nodes.assert_identical(DATABASE);
-        match is_absent {
-            true => site.nodes.signal(1, rustix::process::Signal::STOP),
-            false => site.disks[1].set_quota(Some(1 << 20)),
+        if is_absent {
+            site.nodes.signal(1, rustix::process::Signal::STOP);
+        } else {
+            site.disks[1].set_quota(Some(1 << 20));
         }
         for name in ["first", "second"] {
             site.nodes.leader().open(name).unwrap();

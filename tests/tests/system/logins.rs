@@ -102,9 +102,10 @@ fn the_thread_of_idle_priority_ends_after_its_checks() {
         server.log_in(user, password).unwrap();
         wait_until("the thread has ended", || {
             let threads = trace::threads(server.nodes.process_of(0));
-            match threads.iter().any(|(_, name)| name == "ringlite-argon2") {
-                true => Err(format!("{threads:?}")),
-                false => Ok(()),
+            if threads.iter().any(|(_, name)| name == "ringlite-argon2") {
+                Err(format!("{threads:?}"))
+            } else {
+                Ok(())
             }
         });
     }

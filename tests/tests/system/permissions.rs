@@ -147,9 +147,10 @@ impl Generator {
 
     /// A SELECT of two columns.
     fn select(&mut self, depth: usize) -> String {
-        let table = match depth > 0 && self.0.percent(25) {
-            true => format!("({})", self.select(depth - 1)),
-            false => self.table(&TABLES),
+        let table = if depth > 0 && self.0.percent(25) {
+            format!("({})", self.select(depth - 1))
+        } else {
+            self.table(&TABLES)
         };
         let column = *self.0.of(&["v", "v", "id"]);
         let guesses = format!("(SELECT column1 AS {column} FROM (VALUES (1), (2), (3), (4))) n");

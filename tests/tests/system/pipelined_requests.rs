@@ -60,9 +60,12 @@ fn the_rest_of_a_failed_transaction_does_not_autocommit() {
     let mut connection = RawConnection::with_database(address, "app");
     for is_prepared in [false, true] {
         let mut run = |statements: &[&str]| {
-            let request = |sql: &&str| match is_prepared {
-                true => prepared(&mut connection, sql),
-                false => text(sql),
+            let request = |sql: &&str| {
+                if is_prepared {
+                    prepared(&mut connection, sql)
+                } else {
+                    text(sql)
+                }
             };
             let requests = Vec::from_iter(statements.iter().map(request));
             pipeline(&mut connection, &requests)

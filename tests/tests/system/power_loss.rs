@@ -503,9 +503,10 @@ fn a_member_that_installs_a_snapshot_has_what_it_had_or_all_of_it() {
                 0 => stretch.durable().clone(),
                 _ => stretch.random_image(&mut chance),
             };
-            match member.come_back(&image, &format!("install-{number}-{subset}")) {
-                true => first_seen_old += 1,
-                false => first_seen_new += 1,
+            if member.come_back(&image, &format!("install-{number}-{subset}")) {
+                first_seen_old += 1;
+            } else {
+                first_seen_new += 1;
             }
         }
     }

@@ -647,9 +647,10 @@ fn a_connection_whose_database_is_gone_opens_one_of_another_shard() {
         }
         nodes.leader().drop_database("a.db").unwrap();
         // It is told once, whatever is asked first.
-        let first = match is_away {
-            false => query("SELECT 1"),
-            true => open("main"),
+        let first = if is_away {
+            open("main")
+        } else {
+            query("SELECT 1")
         };
         let gone = client.ask(&first).failure().1;
         assert!(gone.contains("a.db"), "{gone}");

@@ -166,15 +166,19 @@ fn check_statements(guarded: &Guarded) {
             let expected = has(rights, needed);
             if !sql.contains(';') {
                 let prepared = client.prepare(sql);
-                let ran = prepared.and_then(|prepared| match gives_rows {
-                    true => client.query_prepared(&prepared, &[]).map(drop),
-                    false => client.execute_prepared(&prepared, &[]).map(drop),
+                let ran = prepared.and_then(|prepared| {
+                    if gives_rows {
+                        client.query_prepared(&prepared, &[]).map(drop)
+                    } else {
+                        client.execute_prepared(&prepared, &[]).map(drop)
+                    }
                 });
                 assert_eq!(ran.is_ok(), expected, "{user}, prepared: {sql}: {ran:?}");
             }
-            let ran = match gives_rows {
-                true => client.query(sql, &[]).map(drop),
-                false => client.execute(sql, &[]).map(drop),
+            let ran = if gives_rows {
+                client.query(sql, &[]).map(drop)
+            } else {
+                client.execute(sql, &[]).map(drop)
             };
             match &ran {
                 Ok(()) => assert!(expected, "{user} may: {sql}"),
@@ -480,9 +484,10 @@ fn a_node_vouches_for_those_whom_it_passes_on() {
     let first = wait_until("each shard has a leader of its own", || {
         let first = guarded.nodes.leader().address().to_owned();
         let second = guarded.client_of("root", &name).unwrap();
-        match second.address() == first {
-            true => Err(first),
-            false => Ok(first),
+        if second.address() == first {
+            Err(first)
+        } else {
+            Ok(first)
         }
     });
     // As clients of dqlite do.

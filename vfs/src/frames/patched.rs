@@ -111,9 +111,10 @@ impl Frame {
         let is_linked = |own: &mut Patched| matches!(own.base, Base::Frame(to) if to == distance);
         match (self.patched.take_if(is_linked), content) {
             (Some(own), Content::Patch(earlier, further)) => {
-                let patch = match mutation!(RangeDropped) {
-                    true => own.patch,
-                    false => earlier.then(&own.patch),
+                let patch = if mutation!(RangeDropped) {
+                    own.patch
+                } else {
+                    earlier.then(&own.patch)
                 };
                 let base = further.map_or(Base::File, |further| Base::Frame(distance + further));
                 let is_whole = (self.page.as_ref()).is_some_and(|it| !patch.is_small(it.len()));

@@ -392,16 +392,18 @@ impl Sequence {
             &self.replica
         };
         let is_committed = self.random.one_in(2) && !self.states.is_empty();
-        let sql = match is_committed {
-            true => with_some_cache(database.connect_committed().unwrap(), &mut self.random),
-            false => open(database, &mut self.random),
+        let sql = if is_committed {
+            with_some_cache(database.connect_committed().unwrap(), &mut self.random)
+        } else {
+            open(database, &mut self.random)
         };
         sql.execute_batch("BEGIN").unwrap();
         let seen = digest(&sql).unwrap();
         if is_committed {
-            let checkpoints = match on_leader {
-                true => &mut self.leader_checkpoints,
-                false => &mut self.replica_checkpoints,
+            let checkpoints = if on_leader {
+                &mut self.leader_checkpoints
+            } else {
+                &mut self.replica_checkpoints
             };
             let newer = self.states[checkpoints.shown..].iter();
             let place = newer.clone().position(|state| *state == seen);
@@ -447,9 +449,10 @@ impl Sequence {
 
     /// Starts a checkpoint of one of the two databases, or continues the running one.
     fn checkpoint(&mut self, on_leader: bool) {
-        let (database, checkpoints) = match on_leader {
-            true => (&self.leader, &mut self.leader_checkpoints),
-            false => (&self.replica, &mut self.replica_checkpoints),
+        let (database, checkpoints) = if on_leader {
+            (&self.leader, &mut self.leader_checkpoints)
+        } else {
+            (&self.replica, &mut self.replica_checkpoints)
         };
         let Some((mut checkpoint, shadow)) = checkpoints.running.take() else {
             let mut ends = checkpoints.ends.clone();
@@ -505,9 +508,10 @@ impl Sequence {
             self.apply(u64::MAX);
             self.readers
                 .retain(|(of_leader, _)| *of_leader != on_leader);
-            let checkpoints = match on_leader {
-                true => &mut self.leader_checkpoints,
-                false => &mut self.replica_checkpoints,
+            let checkpoints = if on_leader {
+                &mut self.leader_checkpoints
+            } else {
+                &mut self.replica_checkpoints
             };
             checkpoints.pins.clear();
             checkpoints.running = None;
@@ -516,34 +520,35 @@ impl Sequence {
                 self.checkpoint(on_leader);
             }
         }
-        let database = match on_leader {
-            true => &self.leader,
-            false => &self.replica,
+        let database = if on_leader {
+            &self.leader
+        } else {
+            &self.replica
         };
         let before = database.commit_point();
         let expected = image(database);
         let pending = database.wal_frames() - database.backfilled_frames();
-        match database.restart_carrying_over() {
-            true => {
-                assert_eq!(database.wal_frames(), pending);
-                assert!(database.commit_point().position > before.position);
-                if pending == 0 {
-                    assert_same_image(&file_image(&self.node, database), &expected);
-                }
-                self.tally.frames_carried_over += u64::from(pending);
-                assert_same_image(&image_at(database, &before), &expected);
-                self.tally.restarts += 1;
+        if database.restart_carrying_over() {
+            assert_eq!(database.wal_frames(), pending);
+            assert!(database.commit_point().position > before.position);
+            if pending == 0 {
+                assert_same_image(&file_image(&self.node, database), &expected);
             }
-            false => self.tally.restarts_blocked += 1,
+            self.tally.frames_carried_over += u64::from(pending);
+            assert_same_image(&image_at(database, &before), &expected);
+            self.tally.restarts += 1;
+        } else {
+            self.tally.restarts_blocked += 1;
         }
         assert_same_image(&image(database), &expected);
     }
 
     /// Pins one of the ends, or checks one that was pinned earlier.
     fn pin(&mut self, on_leader: bool) {
-        let (database, checkpoints) = match on_leader {
-            true => (&self.leader, &mut self.leader_checkpoints),
-            false => (&self.replica, &mut self.replica_checkpoints),
+        let (database, checkpoints) = if on_leader {
+            (&self.leader, &mut self.leader_checkpoints)
+        } else {
+            (&self.replica, &mut self.replica_checkpoints)
         };
         if !checkpoints.pins.is_empty() {
             let index = self.random.below(checkpoints.pins.len() as u64) as usize;

@@ -146,9 +146,10 @@ fn utf8<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, WireError> 
 
 /// Rejects a string that [`put_text`] would truncate.
 pub(super) fn check_string(text: &str, field: &'static str) -> Result<(), WireError> {
-    match text.contains('\0') {
-        true => Err(WireError::NulInString { field }),
-        false => Ok(()),
+    if text.contains('\0') {
+        Err(WireError::NulInString { field })
+    } else {
+        Ok(())
     }
 }
 

@@ -114,9 +114,10 @@ impl Calls {
 
     /// The PRAGMAs that its calls have set.
     pub fn settings(&self) -> Settings {
-        match self.has_settings.load(Ordering::Acquire) {
-            true => *lock(&self.state).machine.settings(),
-            false => Settings::NONE,
+        if self.has_settings.load(Ordering::Acquire) {
+            *lock(&self.state).machine.settings()
+        } else {
+            Settings::NONE
         }
     }
 
@@ -140,9 +141,10 @@ impl Calls {
 
     /// See [`ClientMachine::settings_for_transaction`].
     pub fn settings_for_transaction(&self) -> Settings {
-        match self.has_settings.load(Ordering::Acquire) {
-            true => self.with(ClientMachine::settings_for_transaction),
-            false => Settings::NONE,
+        if self.has_settings.load(Ordering::Acquire) {
+            self.with(ClientMachine::settings_for_transaction)
+        } else {
+            Settings::NONE
         }
     }
 

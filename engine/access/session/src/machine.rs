@@ -372,16 +372,18 @@ impl ClientMachine {
         if self.after_loss == AfterLoss::FailUntilEnd && call.traits.only_ends {
             self.view = View::None;
             if !call.traits.commits {
-                call.conclude(Ok(match call.traits.is_query {
-                    true => Reply::no_rows(),
-                    false => Reply::Executed(Executed::default()),
+                call.conclude(Ok(if call.traits.is_query {
+                    Reply::no_rows()
+                } else {
+                    Reply::Executed(Executed::default())
                 }));
                 return Ok(Action::Return(self.finish(call)));
             }
         }
-        Err(match self.is_outcome_unknown {
-            true => Error::OutcomeUnknown,
-            false => transaction_aborted(),
+        Err(if self.is_outcome_unknown {
+            Error::OutcomeUnknown
+        } else {
+            transaction_aborted()
         })
     }
 

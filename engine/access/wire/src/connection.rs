@@ -215,9 +215,10 @@ impl Connection {
 
     /// Rejects parameters that this server would truncate.
     pub(super) fn check_parameters(&self, parameters: &[Value]) -> Result<(), ClientError> {
-        match self.dialect == Dialect::Dqlite && parameters.iter().any(is_text_with_nul) {
-            true => Err(ClientError::Request(WireError::NulUnsupported)),
-            false => Ok(()),
+        if self.dialect == Dialect::Dqlite && parameters.iter().any(is_text_with_nul) {
+            Err(ClientError::Request(WireError::NulUnsupported))
+        } else {
+            Ok(())
         }
     }
 

@@ -104,9 +104,10 @@ impl Archive {
     /// Those of the store.
     pub fn ranges(&mut self) -> Result<Vec<Range>> {
         let ranges = self.list()?;
-        match ranges.iter().any(|range| range.damage.is_some()) && self.follow_retention()? {
-            true => self.list(),
-            false => Ok(ranges),
+        if ranges.iter().any(|range| range.damage.is_some()) && self.follow_retention()? {
+            self.list()
+        } else {
+            Ok(ranges)
         }
     }
 

@@ -179,9 +179,10 @@ fn restore_databases(
             Err(error) => return Err(error.into()),
         }
     }
-    match has_any || omitted.is_empty() {
-        true => Ok(omitted),
-        false => Err(omitted.swap_remove(0).into()),
+    if has_any || omitted.is_empty() {
+        Ok(omitted)
+    } else {
+        Err(omitted.swap_remove(0).into())
     }
 }
 

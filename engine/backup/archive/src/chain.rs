@@ -144,9 +144,10 @@ impl<'a> Chain<'a> {
     }
 
     pub(crate) fn require(&self, name: FileName) -> Result<FileName> {
-        match self.files.contains_key(&name) {
-            true => Ok(name),
-            false => Err(self.damage(name, "is missing").into()),
+        if self.files.contains_key(&name) {
+            Ok(name)
+        } else {
+            Err(self.damage(name, "is missing").into())
         }
     }
 
@@ -159,9 +160,10 @@ impl<'a> Chain<'a> {
     /// Names the file that is missing after a state.
     fn gap(&self, from: Moment, levels: &[Level]) -> Damage {
         let is_coarse = levels.contains(&Level::Coarse) && from < self.timeline.compacted;
-        let (level, last) = match is_coarse {
-            true => (Level::Coarse, self.timeline.compacted),
-            false => (Level::Fine, self.timeline.tip.moment),
+        let (level, last) = if is_coarse {
+            (Level::Coarse, self.timeline.compacted)
+        } else {
+            (Level::Fine, self.timeline.tip.moment)
         };
         let mut later = self
             .files()
@@ -304,9 +306,10 @@ impl<'a> Chain<'a> {
         for name in &path[1..] {
             self.apply(*name, &mut checksums, |_, _, _| Ok(()))?;
         }
-        match checksums.fingerprint() == self.timeline.tip.content {
-            true => Ok(checksums),
-            false => self.replay(&path),
+        if checksums.fingerprint() == self.timeline.tip.content {
+            Ok(checksums)
+        } else {
+            self.replay(&path)
         }
     }
 

@@ -132,9 +132,10 @@ impl Clock {
     pub(crate) fn stamp(&self, time: Moment, expected: Expected, floor: Moment) -> Stamp {
         let shown = Moment(time.0.saturating_add(self.behind_ms(Moment(u64::MAX))));
         let latest = expected.latest.unwrap_or(expected.earliest);
-        let tolerance = match expected.latest == Some(expected.earliest) {
-            true => STEP_TOLERANCE,
-            false => CLOCK_TOLERANCE,
+        let tolerance = if expected.latest == Some(expected.earliest) {
+            STEP_TOLERANCE
+        } else {
+            CLOCK_TOLERANCE
         };
         let is_back = expected.earliest.since(shown) > STEP_TOLERANCE;
         if !is_back && shown.since(latest) <= tolerance {
@@ -314,9 +315,10 @@ mod tests {
                 self.elapsed += MINUTE;
                 let time = Moment((START + self.elapsed + error) as u64);
                 let floor = self.states.last().map_or(time.previous(), |it| it.0);
-                let earliest = match self.states.is_empty() {
-                    true => time,
-                    false => Moment(floor.0 + MINUTE as u64),
+                let earliest = if self.states.is_empty() {
+                    time
+                } else {
+                    Moment(floor.0 + MINUTE as u64)
                 };
                 let latest = (index > 0 || down.is_none()).then_some(earliest);
                 let stamp = self.clock.stamp(time, Expected { earliest, latest }, floor);

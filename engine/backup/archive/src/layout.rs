@@ -46,9 +46,10 @@ impl FileName {
     pub(crate) fn key(self, is_directory: bool) -> String {
         let level = self.level as u8;
         let range = format!("{:016x}-{:016x}", self.from.next().0, self.to.0);
-        match is_directory {
-            true => format!("ltx/{level}/{range}.ltx"),
-            false => format!("{level:04}/{range}.ltx"),
+        if is_directory {
+            format!("ltx/{level}/{range}.ltx")
+        } else {
+            format!("{level:04}/{range}.ltx")
         }
     }
 

@@ -250,9 +250,10 @@ impl Manifest {
     /// The newest restorable moment at or before `wanted`. All databases of the shard share it.
     pub(crate) fn restorable(&self, wanted: Moment) -> Option<Moment> {
         let coarse = self.coarse.iter().rfind(|moment| **moment <= wanted)?;
-        match wanted >= self.fine_since {
-            true => Some(wanted.min(self.newest)),
-            false => Some(*coarse),
+        if wanted >= self.fine_since {
+            Some(wanted.min(self.newest))
+        } else {
+            Some(*coarse)
         }
     }
 
@@ -309,9 +310,10 @@ impl Manifest {
 
     /// The oldest restorable moment at or after `moment`.
     pub(crate) fn restorable_from(&self, moment: Moment) -> Option<Moment> {
-        match moment >= self.fine_since {
-            true => Some(moment),
-            false => self.coarse.iter().copied().find(|it| *it >= moment),
+        if moment >= self.fine_since {
+            Some(moment)
+        } else {
+            self.coarse.iter().copied().find(|it| *it >= moment)
         }
     }
 

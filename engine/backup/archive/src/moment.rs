@@ -165,13 +165,14 @@ fn absolute(text: &str) -> Option<Timestamp> {
 fn civil_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let named = text.rsplit_once(' ').and_then(|(time, name)| {
         let is_utc = ["UTC", "GMT", "Z"].contains(&name.to_uppercase().as_str());
-        match is_utc {
-            true => Some((time, TimeZone::UTC)),
+        if is_utc {
+            Some((time, TimeZone::UTC))
+        } else {
             // An abbreviation such as CET would not mean a fixed offset.
-            false => Some((
+            Some((
                 time,
                 TimeZone::get(name).ok().filter(|_| name.contains('/'))?,
-            )),
+            ))
         }
     });
     let given = named.or_else(|| split_offset(text));

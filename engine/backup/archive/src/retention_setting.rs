@@ -41,9 +41,10 @@ impl RetentionSetting {
             .map(|it| it[1].0.saturating_sub(it[0].0));
         let kept_ms: u64 = distances.filter(|it| *it <= DISTANCE_MS_MAX).sum();
         let is_longer = kept_ms > millis(default) + EXPIRY_DELAY_MS;
-        self.ms = Some(match is_longer {
-            true => (kept_ms / DAY_MS + 1) * DAY_MS,
-            false => millis(default),
+        self.ms = Some(if is_longer {
+            (kept_ms / DAY_MS + 1) * DAY_MS
+        } else {
+            millis(default)
         });
         is_longer
     }

@@ -104,9 +104,10 @@ fn check_full_copy(
     let stored = (content.page_count >= CHECKSUMMED_PAGES_MIN)
         .then(|| chain.stored_checksums(name.to).map(|it| it.fingerprint()))
         .transpose()?;
-    match reached.into_iter().chain(stored).all(|it| it == content) {
-        true => Ok(()),
-        false => Err((chain.damage(name, "differs from the other files of its moment")).into()),
+    if reached.into_iter().chain(stored).all(|it| it == content) {
+        Ok(())
+    } else {
+        Err((chain.damage(name, "differs from the other files of its moment")).into())
     }
 }
 

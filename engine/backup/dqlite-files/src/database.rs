@@ -70,8 +70,9 @@ impl Database {
 }
 
 pub(crate) fn check_page_size(bytes: usize) -> Parsed<()> {
-    match bytes.is_power_of_two() && (512..=65_536).contains(&bytes) {
-        true => Ok(()),
-        false => Err(format!("a page has {bytes} bytes")),
+    if bytes.is_power_of_two() && (512..=65_536).contains(&bytes) {
+        Ok(())
+    } else {
+        Err(format!("a page has {bytes} bytes"))
     }
 }

@@ -25,12 +25,13 @@ pub(crate) fn closed(bytes: &[u8], count: u64) -> Parsed<Vec<Entry<'_>>> {
         let offset = bytes.len() - rest.0.len();
         entries.extend(batch(&mut rest).map_err(|defect| at(offset, &defect))?);
     }
-    match entries.len() as u64 == count {
-        true => Ok(entries),
-        false => Err(format!(
+    if entries.len() as u64 == count {
+        Ok(entries)
+    } else {
+        Err(format!(
             "it has {} entries instead of {count}",
             entries.len()
-        )),
+        ))
     }
 }
 
@@ -55,9 +56,10 @@ pub(crate) fn open(bytes: &[u8]) -> Parsed<(Vec<Entry<'_>>, bool)> {
             Err(defect) => {
                 // Only the last write can be incomplete.
                 let mut later = (offset..used).step_by(WORD_BYTES);
-                return match later.any(|start| batch(&mut Fields(&bytes[start..])).is_ok()) {
-                    true => Err(at(offset, &defect)),
-                    false => Ok((entries, true)),
+                return if later.any(|start| batch(&mut Fields(&bytes[start..])).is_ok()) {
+                    Err(at(offset, &defect))
+                } else {
+                    Ok((entries, true))
                 };
             }
         }
@@ -94,8 +96,9 @@ fn batch<'a>(rest: &mut Fields<'a>) -> Parsed<Vec<Entry<'a>>> {
             payload,
         });
     }
-    match checksum(consumed(start, rest)) == payloads_checksum {
-        true => Ok(entries),
-        false => Err("checksum mismatch in its payloads".to_owned()),
+    if checksum(consumed(start, rest)) == payloads_checksum {
+        Ok(entries)
+    } else {
+        Err("checksum mismatch in its payloads".to_owned())
     }
 }

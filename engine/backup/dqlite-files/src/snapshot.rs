@@ -29,9 +29,10 @@ pub(crate) fn members_in_meta(bytes: &[u8]) -> Parsed<Vec<Member>> {
 /// one its name, the sizes of its file and of its WAL, the file and the WAL.
 pub(crate) fn databases_in(mut file: impl BufRead) -> Parsed<BTreeMap<String, Database>> {
     let start = file.fill_buf().map_err(|error| error.to_string())?;
-    match start.starts_with(&LZ4_FRAME_MAGIC) {
-        true => Input(lz4_flex::frame::FrameDecoder::new(file)).databases(),
-        false => Input(file).databases(),
+    if start.starts_with(&LZ4_FRAME_MAGIC) {
+        Input(lz4_flex::frame::FrameDecoder::new(file)).databases()
+    } else {
+        Input(file).databases()
     }
 }
 
@@ -118,9 +119,10 @@ impl<R: Read> Input<R> {
 }
 
 fn whole_count(bytes: u64, each: u64) -> Parsed<u64> {
-    match bytes.is_multiple_of(each) {
-        true => Ok(bytes / each),
-        false => Err("a database ends within a page".to_owned()),
+    if bytes.is_multiple_of(each) {
+        Ok(bytes / each)
+    } else {
+        Err("a database ends within a page".to_owned())
     }
 }
 

@@ -133,12 +133,9 @@ fn unreadable(path: &Path, error: &std::io::Error) -> StoreError {
 
 fn unusable(path: &Path, cause: &str) -> StoreError {
     let file = path.display().to_string();
-    StoreError::Invalid(
-        match file.to_ascii_uppercase().contains("AGE-SECRET-KEY-") {
-            true => {
-                "a key was given in place of a key file; save it in a file and pass the path".into()
-            }
-            false => format!("cannot use the key file {file}: {cause}"),
-        },
-    )
+    StoreError::Invalid(if file.to_ascii_uppercase().contains("AGE-SECRET-KEY-") {
+        "a key was given in place of a key file; save it in a file and pass the path".into()
+    } else {
+        format!("cannot use the key file {file}: {cause}")
+    })
 }

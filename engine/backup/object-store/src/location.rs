@@ -195,9 +195,10 @@ impl S3Location {
                 ));
             }
         };
-        match is_repeated {
-            true => Err(format!("the parameter {name} is given twice; remove one")),
-            false => Ok(()),
+        if is_repeated {
+            Err(format!("the parameter {name} is given twice; remove one"))
+        } else {
+            Ok(())
         }
     }
 }

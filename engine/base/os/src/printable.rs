@@ -21,9 +21,10 @@ pub fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     }
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        match needs_escape(character) {
-            true => escaped.extend(character.escape_default()),
-            false => escaped.push(character),
+        if needs_escape(character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
         }
     }
     Cow::Owned(escaped)

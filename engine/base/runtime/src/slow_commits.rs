@@ -170,9 +170,10 @@ impl SlowCommitTracker {
     /// The totals of the periods that have ended by `now`.
     pub fn read(&self, now: Instant) -> SlowCommits {
         let has_ended = |start| now.saturating_duration_since(start) >= PERIOD;
-        let slow = match self.period_start.is_some_and(has_ended) {
-            true => self.with_current_period(),
-            false => self.slow,
+        let slow = if self.period_start.is_some_and(has_ended) {
+            self.with_current_period()
+        } else {
+            self.slow
         };
         let names = Cause::ALL.map(|cause| cause.name().to_owned());
         SlowCommits {

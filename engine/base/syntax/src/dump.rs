@@ -125,9 +125,10 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let keeps_rowids = tables.iter().any(is_external);
         for table in &tables {
             let is_shadow = |owner: &String| is_named_as_shadow(&table.name, owner);
-            match !table.is_virtual && (keeps_rowids || of_extensions.iter().any(is_shadow)) {
-                true => self.table_with_rowids(table)?,
-                false => self.table(table)?,
+            if !table.is_virtual && (keeps_rowids || of_extensions.iter().any(is_shadow)) {
+                self.table_with_rowids(table)?;
+            } else {
+                self.table(table)?;
             }
         }
         let counts = |table: &&Table| {
@@ -320,12 +321,15 @@ fn is_named_as_shadow(name: &str, owner: &str) -> bool {
 fn select_list(columns: &[impl AsRef<str>]) -> String {
     let has_digits = columns.len() < COLUMNS_MAX;
     let (suffix, bytes) = (HEXUPPER.encode(TEXT_SUFFIX), TEXT_SUFFIX.len());
-    let value = |name: &str| match has_digits {
-        true => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), {name})"),
-        false => format!(
-            "CASE typeof({name}) WHEN 'text' THEN CAST({name} || X'{suffix}' AS BLOB) \
+    let value = |name: &str| {
+        if has_digits {
+            format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), {name})")
+        } else {
+            format!(
+                "CASE typeof({name}) WHEN 'text' THEN CAST({name} || X'{suffix}' AS BLOB) \
              ELSE iif(substr({name}, -{bytes}) = X'{suffix}', quote({name}), {name}) END"
-        ),
+            )
+        }
     };
     let mut list: Vec<_> = columns.iter().map(|name| value(name.as_ref())).collect();
     if has_digits {

@@ -313,12 +313,13 @@ fn literal_value(token: &str) -> Option<Value> {
     let content = token[usize::from(is_blob)..]
         .strip_prefix('\'')?
         .strip_suffix('\'')?;
-    match is_blob {
-        true => HEXUPPER_PERMISSIVE
+    if is_blob {
+        HEXUPPER_PERMISSIVE
             .decode(content.as_bytes())
             .ok()
-            .map(Value::Blob),
-        false => Some(Value::Text(unquoted(token))),
+            .map(Value::Blob)
+    } else {
+        Some(Value::Text(unquoted(token)))
     }
 }
 

@@ -36,9 +36,10 @@ impl Nesting {
     pub fn follow(&mut self, sql: &str) {
         for start in statement_starts(sql).filter(|start| controls_transaction(start)) {
             let words = tokens(start).take_while(|token| *token != ";");
-            match starts_with_end(start) {
-                true => *self = Self::default(),
-                false => self.follow_one(&Vec::from_iter(words.take(TOKENS_MAX))),
+            if starts_with_end(start) {
+                *self = Self::default();
+            } else {
+                self.follow_one(&Vec::from_iter(words.take(TOKENS_MAX)));
             }
         }
     }

@@ -47,12 +47,11 @@ pub fn normalise(sql: &str, is_column: impl Fn(&str) -> bool) -> String {
             normaliser.out.push_str(rest);
             break;
         }
-        let is_value = match token.starts_with('"') {
-            true => {
-                let rest = &sql[token.as_ptr().addr() - sql.as_ptr().addr() + token.len()..];
-                !normaliser.is_name(token, rest) && !is_column(&unquoted(token))
-            }
-            false => is_literal(token) || normaliser.is_bare_value(token),
+        let is_value = if token.starts_with('"') {
+            let rest = &sql[token.as_ptr().addr() - sql.as_ptr().addr() + token.len()..];
+            !normaliser.is_name(token, rest) && !is_column(&unquoted(token))
+        } else {
+            is_literal(token) || normaliser.is_bare_value(token)
         };
         let token = if is_value { "?" } else { token };
         if normaliser.out.len() + token.len() > BYTES_MAX {
@@ -222,9 +221,10 @@ impl<'a> Normaliser<'a> {
                 && !is_operator(token)
                 && !matches!(token, ")" | ";");
         }
-        match is_one_of(token, &["TRUE", "FALSE"]) {
-            true => !is_one_of(self.last, &["IS", "NOT"]),
-            false => token.eq_ignore_ascii_case("NULL") && is_operator(self.last),
+        if is_one_of(token, &["TRUE", "FALSE"]) {
+            !is_one_of(self.last, &["IS", "NOT"])
+        } else {
+            token.eq_ignore_ascii_case("NULL") && is_operator(self.last)
         }
     }
 
@@ -278,9 +278,10 @@ impl<'a> Normaliser<'a> {
     fn open_group(&mut self) {
         self.out.push('(');
         let inner = Group {
-            list: match self.last.eq_ignore_ascii_case("IN") {
-                true => List::In,
-                false => List::None,
+            list: if self.last.eq_ignore_ascii_case("IN") {
+                List::In
+            } else {
+                List::None
             },
             item_start: self.out.len(),
             previous_item: 0..0,

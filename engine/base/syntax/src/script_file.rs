@@ -123,9 +123,10 @@ impl<R: BufRead> ScriptFile<R> {
             pieces.extend(self.script.finish().map(|sql| self.statement(sql)));
         }
         if pieces.is_empty() && self.pending_bytes + self.rest.len() > self.statement_bytes_max {
-            let line = match self.script.is_pending() {
-                true => self.first_line,
-                false => self.line,
+            let line = if self.script.is_pending() {
+                self.first_line
+            } else {
+                self.line
             };
             let what = format!(
                 "the statement in line {line} has more than {} MiB, or a quote in it is not closed",
@@ -142,15 +143,17 @@ impl<R: BufRead> ScriptFile<R> {
         let first = text.iter().find(|byte| !b" \t".contains(byte));
         let sign = first.filter(|_| is_between && self.is_at_line_start);
         let (is_command, is_comment) = (sign == Some(&b'.'), sign == Some(&b'#'));
-        let end = match is_command || is_comment {
-            true => memchr::memchr(b'\n', text),
-            false => memchr::memchr3(b'\n', b'\r', b';', text),
+        let end = if is_command || is_comment {
+            memchr::memchr(b'\n', text)
+        } else {
+            memchr::memchr3(b'\n', b'\r', b';', text)
         };
         let last = (self.is_at_end && !text.is_empty()).then_some(text.len());
         let text = &text[..end.map(|at| at + 1).or(last)?];
-        self.hides_text = match is_command || is_comment {
-            true => text.trim_ascii_end().contains(&b'\r'),
-            false => self.is_after_return && !text.trim_ascii().is_empty(),
+        self.hides_text = if is_command || is_comment {
+            text.trim_ascii_end().contains(&b'\r')
+        } else {
+            self.is_after_return && !text.trim_ascii().is_empty()
         };
         if self.hides_text {
             return None;
@@ -233,9 +236,10 @@ fn with_infinities(sql: String) -> String {
     let mut is_in_values = false;
     let fixed = all_tokens(&sql).map(|token| {
         is_in_values |= token == "VALUES";
-        match is_in_values && token == "Inf" {
-            true => "9e999",
-            false => token,
+        if is_in_values && token == "Inf" {
+            "9e999"
+        } else {
+            token
         }
     });
     fixed.collect()

@@ -20,9 +20,10 @@ pub enum AddressSyntax {
 impl AddressSyntax {
     /// The syntax for a node with or without a dialer.
     pub fn of(has_dialer: bool) -> Self {
-        match has_dialer {
-            true => Self::Opaque,
-            false => Self::HostPort,
+        if has_dialer {
+            Self::Opaque
+        } else {
+            Self::HostPort
         }
     }
 

@@ -80,9 +80,10 @@ pub fn encode<'a>(
         let mut previous = 0;
         for (image, is_used) in images.iter().zip(is_used) {
             let gap = image.number.0.wrapping_sub(previous).into();
-            let gap = match has_patches {
-                true => flagged(gap, image.is_patch),
-                false => gap,
+            let gap = if has_patches {
+                flagged(gap, image.is_patch)
+            } else {
+                gap
             };
             put_number(&mut out, flagged(gap, is_used));
             previous = image.number.0;
@@ -207,9 +208,10 @@ impl<'a> Delta<'a> {
             let mut number = 0_u32;
             for _ in 0..count {
                 let (gap, is_used) = unflagged(take_number(from)?);
-                let (gap, is_patch) = match has_patches {
-                    true => unflagged(gap),
-                    false => (gap, false),
+                let (gap, is_patch) = if has_patches {
+                    unflagged(gap)
+                } else {
+                    (gap, false)
                 };
                 number = number.wrapping_add(narrow(gap)?);
                 pages.push(PageHeader {
@@ -269,9 +271,10 @@ impl<'a> Delta<'a> {
         let payload = payload::encode_pages(&sections);
         let is_right =
             payload.len() == self.payload_bytes && xxh3_64(&payload).to_le_bytes() == self.checksum;
-        match is_right || mutation!(DeltaNotVerified) {
-            true => Ok((payload, sections)),
-            false => Err(DeltaError::WrongBase),
+        if is_right || mutation!(DeltaNotVerified) {
+            Ok((payload, sections))
+        } else {
+            Err(DeltaError::WrongBase)
         }
     }
 }
@@ -302,18 +305,18 @@ impl SectionHeader {
                 built = take_page(operations, dictionary, place, page);
             });
             built?;
-            let changed = match header.is_patch {
-                true => {
-                    let own = bases[place].and_then(|_| base(self.database, header.number));
-                    PageChange::Patch(Patch::between(own.ok_or(DeltaError::MissingBase)?, &page))
-                }
-                false => PageChange::Whole(page),
+            let changed = if header.is_patch {
+                let own = bases[place].and_then(|_| base(self.database, header.number));
+                PageChange::Patch(Patch::between(own.ok_or(DeltaError::MissingBase)?, &page))
+            } else {
+                PageChange::Whole(page)
             };
             change.push(header.number, changed);
         }
-        Ok(match self.is_ahead {
-            true => Section::PagesAhead(change),
-            false => Section::Pages(change),
+        Ok(if self.is_ahead {
+            Section::PagesAhead(change)
+        } else {
+            Section::Pages(change)
         })
     }
 }

@@ -577,9 +577,10 @@ fn decode_act(tag: u8, mut body: &[u8]) -> Result<DatabaseAct, PayloadError> {
         },
         TAG_SET_DIGEST => DatabaseAct::SetDigest {
             database: DatabaseId(take_index(body, "a database id")?),
-            digest: match body.is_empty() {
-                true => None,
-                false => Some(ContentDigest(take_u64(body, "a digest")?)),
+            digest: if body.is_empty() {
+                None
+            } else {
+                Some(ContentDigest(take_u64(body, "a digest")?))
             },
         },
         unknown => return Err(PayloadError::UnknownSection(unknown)),
@@ -619,9 +620,10 @@ fn decode_pages(tag: u8, body: &mut &[u8]) -> Result<DatabaseChange, PayloadErro
     if !body.is_empty() {
         return Err(PayloadError::BadField("section length"));
     }
-    match digests.is_some() || change.patches.is_empty() {
-        true => Ok(change),
-        false => Err(PayloadError::BadField("image kind")),
+    if digests.is_some() || change.patches.is_empty() {
+        Ok(change)
+    } else {
+        Err(PayloadError::BadField("image kind"))
     }
 }
 

@@ -314,9 +314,10 @@ impl Driver {
 
     fn take_event(&mut self, now_us: u64) {
         let is_tick = matches!(self.events.front(), Some(Input::Tick));
-        let event = match self.is_late(now_us) && !is_tick {
-            true => None,
-            false => self.events.pop_front(),
+        let event = if self.is_late(now_us) && !is_tick {
+            None
+        } else {
+            self.events.pop_front()
         };
         let Some(event) = event else {
             return self.enter(Stage::Returns, now_us);

@@ -43,9 +43,10 @@ pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static 
 /// # Errors
 /// As [`check_header`].
 pub fn check_whole(start: &[u8], file_bytes: u64) -> Result<(), &'static str> {
-    match file_bytes_min(start) > file_bytes {
-        true => Err("it has fewer pages than its header specifies, so it may be cut off"),
-        false => Ok(()),
+    if file_bytes_min(start) > file_bytes {
+        Err("it has fewer pages than its header specifies, so it may be cut off")
+    } else {
+        Ok(())
     }
 }
 
@@ -60,9 +61,10 @@ pub fn file_bytes_min(header: &[u8]) -> u64 {
     let (changes, pages, counted_at) = (number(24), number(28), number(92));
     let page_bytes = page_size(header).map_or(0, |size| size.bytes());
     // Old versions of SQLite do not update the count.
-    match changes == counted_at {
-        true => u64::from(pages) * u64::from(page_bytes),
-        false => 0,
+    if changes == counted_at {
+        u64::from(pages) * u64::from(page_bytes)
+    } else {
+        0
     }
 }
 

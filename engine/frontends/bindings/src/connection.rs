@@ -76,9 +76,10 @@ impl Interrupter {
     /// # Errors
     /// An interrupt has arrived since [`Interrupter::reset`].
     pub fn check(&self) -> Result<()> {
-        match self.is_set.load(Ordering::Relaxed) {
-            true => Err(interrupted()),
-            false => Ok(()),
+        if self.is_set.load(Ordering::Relaxed) {
+            Err(interrupted())
+        } else {
+            Ok(())
         }
     }
 
@@ -288,9 +289,10 @@ impl Connection {
         waiting: &mut Waiting,
     ) -> Result<Rows> {
         check_count(text, &values)?;
-        let level = match text.kind() == StatementKind::Select && !self.in_transaction() {
-            true => self.level_with_own_writes(),
-            false => ReadLevel::Linearizable,
+        let level = if text.kind() == StatementKind::Select && !self.in_transaction() {
+            self.level_with_own_writes()
+        } else {
+            ReadLevel::Linearizable
         };
         let rows = self.run(text, waiting, |backend, waiting| {
             backend.query(level, text.sql(), values, waiting)

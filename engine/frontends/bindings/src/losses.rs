@@ -24,9 +24,10 @@ impl Losses {
     /// # Errors
     /// The call's transaction was lost meanwhile.
     pub fn check(&self, count_at_call: u64) -> Result<()> {
-        match self.count() == count_at_call {
-            true => Ok(()),
-            false => Err(ringlite_session::machine::transaction_aborted().into()),
+        if self.count() == count_at_call {
+            Ok(())
+        } else {
+            Err(ringlite_session::machine::transaction_aborted().into())
         }
     }
 

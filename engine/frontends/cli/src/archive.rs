@@ -177,9 +177,10 @@ fn parse_cluster(text: &str) -> Result<u64, &'static str> {
 
 fn assign(source: &Source, cluster: u64) -> Outcome {
     let location: Location = source.location.parse()?;
-    let next = match ringlite_archive::assign(&location, source.key.as_deref(), cluster)? {
-        true => "continues its backup with new timelines",
-        false => "starts a new backup there",
+    let next = if ringlite_archive::assign(&location, source.key.as_deref(), cluster)? {
+        "continues its backup with new timelines"
+    } else {
+        "starts a new backup there"
     };
     tell(format_args!(
         "{location} now belongs to cluster {cluster:016x}, which {next}"
@@ -382,9 +383,10 @@ impl Restore {
             let file = file.display();
             return Err(format!("{file} is a directory: give the path of a file to create").into());
         }
-        match !self.replace && file.exists() {
-            true => Err(format!("{} exists: add --replace to replace it", file.display()).into()),
-            false => Ok(()),
+        if !self.replace && file.exists() {
+            Err(format!("{} exists: add --replace to replace it", file.display()).into())
+        } else {
+            Ok(())
         }
     }
 

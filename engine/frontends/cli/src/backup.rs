@@ -155,10 +155,11 @@ fn back_up(
         attempts_left -= 1;
         let progress = Progress::begin(&format!("backing up {database}"));
         let advance = |done, total| progress.advance(done, total);
-        let copied = match is_piped {
+        let copied = if is_piped {
             // What has been written cannot be taken back.
-            true => backup_to_stdout(client, database, local, || attempts_left = 0, advance),
-            false => client.backup(database, local, file, advance),
+            backup_to_stdout(client, database, local, || attempts_left = 0, advance)
+        } else {
+            client.backup(database, local, file, advance)
         };
         match copied {
             Ok(head) => break head,
@@ -174,9 +175,10 @@ fn back_up(
         "{} pages of {} bytes, the state at index {}",
         head.page_count, head.page_size, head.applied.0
     );
-    match is_piped {
-        true => report(format_args!("{database}: {summary}")),
-        false => tell(format_args!("{}: {summary}", file.display())),
+    if is_piped {
+        report(format_args!("{database}: {summary}"));
+    } else {
+        tell(format_args!("{}: {summary}", file.display()));
     }
     Ok(())
 }
@@ -225,9 +227,10 @@ fn temporary_copy(file: &Path) -> io::Result<Option<TempPath>> {
         None
     };
     let file = spooled.as_deref().unwrap_or(file);
-    match dump_file::is_dump(file) {
-        true => dump_file::load(file).map(Some),
-        false => Ok(spooled),
+    if dump_file::is_dump(file) {
+        dump_file::load(file).map(Some)
+    } else {
+        Ok(spooled)
     }
 }
 
@@ -247,9 +250,10 @@ fn is_worth_repeating(error: &ClientError) -> bool {
 /// Those of the file, the connection and the cluster. The caller prints it.
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let rejected = |reason: String| ClientError::NotRestorable {
-        path: match is_standard_stream(&args.file) {
-            true => "standard input".into(),
-            false => args.file.clone(),
+        path: if is_standard_stream(&args.file) {
+            "standard input".into()
+        } else {
+            args.file.clone()
         },
         reason,
     };

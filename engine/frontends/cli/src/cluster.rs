@@ -212,9 +212,12 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
             database,
             yes,
         } => {
-            let is_refused = || match io::stdin().is_terminal() {
-                true => confirms_drop(&database).map(|confirms| !confirms),
-                false => says_no(),
+            let is_refused = || {
+                if io::stdin().is_terminal() {
+                    confirms_drop(&database).map(|confirms| !confirms)
+                } else {
+                    says_no()
+                }
             };
             if !yes && is_refused()? {
                 return Err(ClusterError::NotConfirmed(database));

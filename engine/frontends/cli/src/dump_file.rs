@@ -124,9 +124,10 @@ fn advice(message: &str) -> &'static str {
         "no such collation",
         "no such tokenizer",
     ];
-    match kinds.iter().any(|kind| message.contains(kind)) {
-        true => "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`",
-        false => "",
+    if kinds.iter().any(|kind| message.contains(kind)) {
+        "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`"
+    } else {
+        ""
     }
 }
 

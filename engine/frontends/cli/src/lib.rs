@@ -189,9 +189,10 @@ const ADDRESS_ARGUMENT: &str = "node_address";
 
 /// Makes the address optional, for commands that have no other required argument.
 fn default_to_local_node(argument: clap::Arg) -> clap::Arg {
-    match argument.get_id() == ADDRESS_ARGUMENT {
-        true => argument.required(false).default_value(LOCAL_ADDRESS),
-        false => argument,
+    if argument.get_id() == ADDRESS_ARGUMENT {
+        argument.required(false).default_value(LOCAL_ADDRESS)
+    } else {
+        argument
     }
 }
 
@@ -204,9 +205,10 @@ struct Nodes {
 }
 
 fn address_list(text: &str) -> Result<String, &'static str> {
-    match text.contains("://") {
-        true => Err("write HOST:PORT instead of a URL, and add --tls-ca for TLS"),
-        false => Ok(text.to_owned()),
+    if text.contains("://") {
+        Err("write HOST:PORT instead of a URL, and add --tls-ca for TLS")
+    } else {
+        Ok(text.to_owned())
     }
 }
 

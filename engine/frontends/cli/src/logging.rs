@@ -73,10 +73,11 @@ fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Disp
 
 /// Reports the error that ends the process.
 pub(super) fn report_failure(message: &str) {
-    match IS_JSON.load(Ordering::Relaxed) {
-        true => write_json(Level::ERROR, "ringlite", message),
+    if IS_JSON.load(Ordering::Relaxed) {
+        write_json(Level::ERROR, "ringlite", message);
+    } else {
         // The message may quote a database, a file or a node.
-        false => eprintln!("ringlite: {}", escape_except(message, &['\n', '\t'])),
+        eprintln!("ringlite: {}", escape_except(message, &['\n', '\t']));
     }
 }
 

@@ -178,13 +178,14 @@ fn explain_rollback((path, mut consistent): (PathBuf, Vec<String>)) -> String {
     // The users cannot be restored.
     consistent.retain(|name| name != USERS_DATABASE);
     let (files, path) = (path.join("databases"), path.display());
-    let remedy = match consistent.is_empty() {
-        true => "None of its files is known to be consistent.".to_owned(),
-        false => format!(
+    let remedy = if consistent.is_empty() {
+        "None of its files is known to be consistent.".to_owned()
+    } else {
+        format!(
             "Its files of the databases {consistent:?} are consistent, and may be newer: after the \
              recovery, load them from {} with `ringlite restore --replace`.",
             files.display()
-        ),
+        )
     };
     format!(
         "LOST: all writes since it fell behind. It has received a snapshot, but not the entries \

@@ -98,9 +98,10 @@ impl Style {
             || text.contains(self.separator())
             || text.trim_ascii().len() < text.len()
             || (text.is_empty() && (is_text || is_alone));
-        match needs_quotes {
-            true => quoted(&text).into(),
-            false => text,
+        if needs_quotes {
+            quoted(&text).into()
+        } else {
+            text
         }
     }
 }

@@ -153,9 +153,10 @@ fn at_line(line: u64) -> String {
 }
 
 fn way_of_dumps(is_of_dump: bool) -> &'static str {
-    match is_of_dump {
-        true => " - `ringlite restore ADDR DB FILE` loads a dump with plain SQLite, as it is",
-        false => "",
+    if is_of_dump {
+        " - `ringlite restore ADDR DB FILE` loads a dump with plain SQLite, as it is"
+    } else {
+        ""
     }
 }
 
@@ -235,9 +236,10 @@ impl Shell {
                 break;
             }
         }
-        match self.session.in_transaction() {
-            true => Err(ShellError::EndsWithinTransaction),
-            false => Ok(()),
+        if self.session.in_transaction() {
+            Err(ShellError::EndsWithinTransaction)
+        } else {
+            Ok(())
         }
     }
 }
@@ -264,9 +266,10 @@ impl ShellError {
 /// The caller prints it.
 pub(crate) fn run(args: &ShellArgs) -> Result<(), ShellError> {
     let mut shell = Shell::connect(args).map_err(ShellError::Connect)?;
-    let result = match shell.is_typed {
-        true => interactive::run(&mut shell),
-        false => shell.run_input(&args.sql),
+    let result = if shell.is_typed {
+        interactive::run(&mut shell)
+    } else {
+        shell.run_input(&args.sql)
     };
     if let Err(error) = &result
         && error.is_broken_pipe()

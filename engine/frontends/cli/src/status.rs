@@ -229,9 +229,12 @@ const MEMBER_COLUMNS: [Column<MemberStatus>; 11] = [
     ("id", |member| text(member.id)),
     ("address", |member| text(&member.address)),
     ("role", |member| text(member.role)),
-    ("assigned", |member| match member.read_replica {
-        true => text("read replica"),
-        false => text(member.assigned),
+    ("assigned", |member| {
+        if member.read_replica {
+            text("read replica")
+        } else {
+            text(member.assigned)
+        }
     }),
     ("state", |member| Some(state(member))),
     ("lag", |member| text(member.lag)),

@@ -149,9 +149,10 @@ impl Watcher<'_> {
             }
             text => text.to_owned(),
         };
-        match status.is_server_error() {
-            true => Ended::Lost(reason),
-            false => Ended::Failed(reason),
+        if status.is_server_error() {
+            Ended::Lost(reason)
+        } else {
+            Ended::Failed(reason)
         }
     }
 
@@ -187,9 +188,10 @@ impl Watcher<'_> {
 /// JSON does not escape all characters that control a terminal.
 fn print_line(json: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    match out.is_terminal() {
-        true => writeln!(out, "{}", printable::escape(json)),
-        false => writeln!(out, "{json}"),
+    if out.is_terminal() {
+        writeln!(out, "{}", printable::escape(json))
+    } else {
+        writeln!(out, "{json}")
     }
 }
 

@@ -52,12 +52,13 @@ impl Webhook {
         settings: &WebhookSettings,
     ) -> std::result::Result<Option<Self>, &'static str> {
         let Some(url) = &settings.url else {
-            return match *settings == WebhookSettings::default() {
-                true => Ok(None),
-                false => Err(
+            return if *settings == WebhookSettings::default() {
+                Ok(None)
+            } else {
+                Err(
                     "--webhook-database, --webhook-service-id and --webhook-timeout require \
                      --webhook",
-                ),
+                )
             };
         };
         let timeout = settings.timeout.unwrap_or(TIMEOUT_DEFAULT);

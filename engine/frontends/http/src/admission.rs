@@ -120,9 +120,10 @@ pub(super) async fn admit(
     }
     let principal = principal?;
     let users = http.node.shards.users();
-    let account = match parts.headers.contains_key(NO_CREATE) {
-        true => users.account_without_create(&principal),
-        false => users.account(&principal),
+    let account = if parts.headers.contains_key(NO_CREATE) {
+        users.account_without_create(&principal)
+    } else {
+        users.account(&principal)
     };
     if !routes::is_health_check(parts.uri.path())
         && let Some(rejection) = reject_unknown(http, caller, parts, account)
@@ -163,9 +164,10 @@ fn reject_unknown(
         Refused::Because(reason) => {
             let who = format!("{} from {}", users.name(account), caller.address);
             http.logins.denials.record(&who, &reason);
-            Some(match users.is_open() {
-                true => plain(StatusCode::FORBIDDEN, reason),
-                false => unauthorized(parts),
+            Some(if users.is_open() {
+                plain(StatusCode::FORBIDDEN, reason)
+            } else {
+                unauthorized(parts)
             })
         }
         // Users are not loaded yet, and may exist. A node without TLS has none.
@@ -251,9 +253,10 @@ async fn authenticate(
 
 /// The response to missing or wrong credentials. That of rqlite has no body.
 fn unauthorized(parts: &Parts) -> Response {
-    match hrana::has_path(parts.uri.path()) {
-        true => hrana::unauthorized(),
-        false => plain(StatusCode::UNAUTHORIZED, ""),
+    if hrana::has_path(parts.uri.path()) {
+        hrana::unauthorized()
+    } else {
+        plain(StatusCode::UNAUTHORIZED, "")
     }
 }
 

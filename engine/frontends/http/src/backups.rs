@@ -121,9 +121,10 @@ pub(super) struct Pages {
 
 impl Pages {
     async fn request(http: &Http, database: &str, is_local: bool, format: &Format) -> Result<Self> {
-        let shard = match is_local {
-            true => (http.router.shard(database)).ok_or(Error::NotLeader { leader: None })?,
-            false => leading_shard(http, database)?,
+        let shard = if is_local {
+            (http.router.shard(database)).ok_or(Error::NotLeader { leader: None })?
+        } else {
+            leading_shard(http, database)?
         };
         Ok(Self {
             stream: shard.backup(database, is_local).await?,

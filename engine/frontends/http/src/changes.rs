@@ -108,9 +108,10 @@ fn check_permission(http: &Http, context: &RequestContext) -> Result<()> {
 fn check_replication(http: &Http, context: &RequestContext) -> Result<()> {
     let shard = http.node.shards.of(database_of(&context.parameters));
     let readers = shard.map(|shard| &shard.readers);
-    match readers.is_some_and(|it| it.is_replicating()) {
-        true => Ok(()),
-        false => Err(Error::NotLeader { leader: None }),
+    if readers.is_some_and(|it| it.is_replicating()) {
+        Ok(())
+    } else {
+        Err(Error::NotLeader { leader: None })
     }
 }
 
@@ -230,9 +231,12 @@ impl Consumer {
             let sent = async { Ok(self.send(std::mem::take(out).into()).await) };
             executor::with_timeout(LARGE_STALL_MAX, sent).await.ok()?
         };
-        let flush = async |out: &mut Vec<u8>| match out.len() >= SLICE_BYTES {
-            true => send(out).await,
-            false => Some(()),
+        let flush = async |out: &mut Vec<u8>| {
+            if out.len() >= SLICE_BYTES {
+                send(out).await
+            } else {
+                Some(())
+            }
         };
         let mut out = Vec::new();
         events::write(batch, &mut out, flush).await?;

@@ -221,9 +221,10 @@ impl ClientSocket {
                 executor::sleep(DELIVERY_CHECK_INTERVAL).await;
             }
         };
-        match is_idle {
-            true => discards.or(is_delivered).or(stops).await,
-            false => discards.await,
+        if is_idle {
+            discards.or(is_delivered).or(stops).await;
+        } else {
+            discards.await;
         }
     }
 }

@@ -96,14 +96,15 @@ pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
 /// A member with its round-trip time, or with the reason why it is not reachable.
 async fn probe(http: Rc<Http>, member: MemberStatus, is_own: bool, timeout: Duration) -> NodeView {
     let started = Instant::now();
-    let error = match is_own {
-        true => None,
-        false => match probes::status_at(&http, &member.address, timeout).await {
+    let error = if is_own {
+        None
+    } else {
+        match probes::status_at(&http, &member.address, timeout).await {
             Ok(Some(status)) if status.first.id != member.id => {
                 Some("another node responds at this address".to_owned())
             }
             result => result.err(),
-        },
+        }
     };
     let time = error.is_none().then(|| started.elapsed());
     NodeView {
@@ -167,9 +168,10 @@ fn store(http: &Http, status: Option<&ShardStatus>) -> Value {
         json!({"id": member.id.to_string(), "addr": member.address, "suffrage": suffrage})
     });
     let settings = http.node.shards.settings();
-    let foreign_keys = match settings.is_none_or(|settings| settings.enforces_foreign_keys()) {
-        true => "enabled",
-        false => "disabled",
+    let foreign_keys = if settings.is_none_or(|settings| settings.enforces_foreign_keys()) {
+        "enabled"
+    } else {
+        "disabled"
     };
     json!({
         "addr": own.map_or("", |own| &own.address),

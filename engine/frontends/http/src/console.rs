@@ -178,11 +178,12 @@ async fn cancel_statement(http: &Rc<Http>, context: &RequestContext) -> Result<R
             is_cancelled = response == Ok(Some(true));
         }
     }
-    match is_cancelled {
-        true => Ok(plain(StatusCode::OK, "")),
-        false => Err(bad_request(
+    if is_cancelled {
+        Ok(plain(StatusCode::OK, ""))
+    } else {
+        Err(bad_request(
             "the statement has ended, or its node does not respond",
-        )),
+        ))
     }
 }
 

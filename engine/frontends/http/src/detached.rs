@@ -33,19 +33,16 @@ pub(super) async fn serve(
 ) -> Response {
     let query_bytes = request.parts.uri.query().map_or(0, str::len);
     let bytes = Some((query_bytes + request.body.len()) as u64);
-    let response = match placement::executor_for(http, &request.parts, bytes) == http.executor {
-        true => {
-            let served = pin!(routes::serve_whole(http, &context, &mut request));
-            let response = http.budget.run(served).await;
-            match response.extensions().get::<LargeResult>() {
-                Some(_) => on_thread(http, async move |_| response).await,
-                None => response,
-            }
+    let response = if placement::executor_for(http, &request.parts, bytes) == http.executor {
+        let served = pin!(routes::serve_whole(http, &context, &mut request));
+        let response = http.budget.run(served).await;
+        match response.extensions().get::<LargeResult>() {
+            Some(_) => on_thread(http, async move |_| response).await,
+            None => response,
         }
-        false => {
-            let serve = async move |http| routes::serve_whole(&http, &context, &mut request).await;
-            on_thread(http, serve).await
-        }
+    } else {
+        let serve = async move |http| routes::serve_whole(&http, &context, &mut request).await;
+        on_thread(http, serve).await
     };
     http.status_counter.count(response.status());
     response

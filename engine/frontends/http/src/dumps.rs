@@ -80,13 +80,14 @@ pub(super) fn convert(
             node: &node,
             client: &client,
         };
-        match conversion.compresses {
-            true => job.run(
+        if conversion.compresses {
+            job.run(
                 pages,
                 GzEncoder::new(chunks, Compression::default()),
                 |out| out.try_finish().and_then(|()| out.get_mut().flush()),
-            ),
-            false => job.run(pages, chunks, Write::flush),
+            );
+        } else {
+            job.run(pages, chunks, Write::flush);
         }
     });
     spawned

@@ -82,9 +82,10 @@ impl Metrics {
                 });
                 let labels = labels.collect::<Vec<_>>().join(",");
                 let (suffix, value) = (sample.suffix, sample.value);
-                let _ = match labels.is_empty() {
-                    true => writeln!(out, "{name}{suffix} {value}"),
-                    false => writeln!(out, "{name}{suffix}{{{labels}}} {value}"),
+                let _ = if labels.is_empty() {
+                    writeln!(out, "{name}{suffix} {value}")
+                } else {
+                    writeln!(out, "{name}{suffix}{{{labels}}} {value}")
                 };
             }
         }

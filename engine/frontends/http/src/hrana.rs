@@ -131,9 +131,10 @@ async fn try_serve(
     let (body, is_cursor) = (request.body.clone(), endpoint == Endpoint::Cursor);
     let is_large = body.len() > LARGE_BODY_BYTES;
     let parse = move || request::parse(&body, is_cursor);
-    let parsed = match is_large {
-        true => executor::unblock(parse).await?,
-        false => parse()?,
+    let parsed = if is_large {
+        executor::unblock(parse).await?
+    } else {
+        parse()?
     };
     request.parts.extensions.insert(HasPosition);
     if !is_large && commits_nothing(&parsed) {
@@ -267,9 +268,10 @@ impl Call<'_> {
         let execution = Execution::new(self.http, self.context, &mut lease.stream, *bytes);
         let (answers, results) = execution.run_all(requests).await?;
         let (baton, memory) = (lease.end(closes), (Arc::clone(memory), results));
-        Ok(match self.is_cursor {
-            true => output::cursor(baton, answers, memory),
-            false => output::pipeline(baton, answers, memory),
+        Ok(if self.is_cursor {
+            output::cursor(baton, answers, memory)
+        } else {
+            output::pipeline(baton, answers, memory)
         })
     }
 }

@@ -20,9 +20,10 @@ impl Parameters {
             if let Some(value) = parameters.get(name)
                 && duration(value.strip_prefix('-').unwrap_or(value)).is_none()
             {
-                let hint = match value.contains('M') {
-                    true => ": write m for minutes, and ms for milliseconds",
-                    false => "",
+                let hint = if value.contains('M') {
+                    ": write m for minutes, and ms for milliseconds"
+                } else {
+                    ""
                 };
                 return Err(format!("{name} is not a valid duration{hint}"));
             }

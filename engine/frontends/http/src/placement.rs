@@ -104,13 +104,15 @@ pub(super) fn executor_for(http: &Http, request: &Parts, bytes: Option<u64>) -> 
     let Some(number) = shard_for(request, bytes, count) else {
         return Executor::Thread;
     };
-    let is_serving = match http.executor == Executor::Shard(number) {
-        true => !http.shutdown.is_closing(),
-        false => http.shared.executors.shards().contains_key(&number),
+    let is_serving = if http.executor == Executor::Shard(number) {
+        !http.shutdown.is_closing()
+    } else {
+        http.shared.executors.shards().contains_key(&number)
     };
-    match is_serving {
-        true => Executor::Shard(number),
-        false => Executor::Thread,
+    if is_serving {
+        Executor::Shard(number)
+    } else {
+        Executor::Thread
     }
 }
 

@@ -74,9 +74,10 @@ pub(super) async fn run(
             _ => "POST",
         });
     }
-    match usage == BatchUse::Execute && context.parameters.has("queue") {
-        true => Box::pin(queues::queue(http, context.clone(), request.clone())).await,
-        false => execute(http, context, usage, request).await,
+    if usage == BatchUse::Execute && context.parameters.has("queue") {
+        Box::pin(queues::queue(http, context.clone(), request.clone())).await
+    } else {
+        execute(http, context, usage, request).await
     }
 }
 
@@ -96,9 +97,10 @@ pub(super) async fn parse(
         let sql = context.parameters.get("q").map(str::as_bytes);
         return sql.map_or_else(|| Ok(Parsed::default()), statements::text);
     }
-    let parse = match is_text(request) && usage != BatchUse::Both {
-        true => statements::text,
-        false => statements::read,
+    let parse = if is_text(request) && usage != BatchUse::Both {
+        statements::text
+    } else {
+        statements::read
     };
     if request.body.len() <= LARGE_BODY_BYTES {
         return parse(&request.body);
@@ -151,9 +153,10 @@ pub(super) async fn id_of_key(
         let (user, database) = (user.as_bytes(), database.as_bytes());
         WriteId::of_key(&[key.as_bytes(), user, database, &form, &body])
     };
-    match request.body.len() <= LARGE_BODY_BYTES {
-        true => hash(),
-        false => executor::unblock(hash).await,
+    if request.body.len() <= LARGE_BODY_BYTES {
+        hash()
+    } else {
+        executor::unblock(hash).await
     }
 }
 

@@ -105,9 +105,10 @@ impl Queued {
     }
 
     fn unreserved_bytes(&self) -> usize {
-        match self.body.len() > UNCOPIED_BYTES_MAX {
-            true => self.bytes() - self.body.len(),
-            false => self.bytes(),
+        if self.body.len() > UNCOPIED_BYTES_MAX {
+            self.bytes() - self.body.len()
+        } else {
+            self.bytes()
         }
     }
 
@@ -146,9 +147,10 @@ pub(super) async fn queue(
     if let Err(failure) = queued.or(late).await {
         return failure;
     }
-    let time = match parameters.has("timings") {
-        true => format!("\"time\":{},", started.elapsed().as_secs_f64()),
-        false => String::new(),
+    let time = if parameters.has("timings") {
+        format!("\"time\":{},", started.elapsed().as_secs_f64())
+    } else {
+        String::new()
     };
     let number = http.thread().queues.next_number();
     let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
@@ -181,9 +183,10 @@ async fn admit(
         principal: context.principal.clone(),
         client: (context.account, context.address),
         options: parameters.without(&RESPONSE_PARAMETERS),
-        body: match parsed.statements.is_empty() {
-            true => Bytes::new(),
-            false => request.body,
+        body: if parsed.statements.is_empty() {
+            Bytes::new()
+        } else {
+            request.body
         },
         statement_count: parsed.statements.len(),
         is_text,

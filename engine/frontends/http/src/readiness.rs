@@ -88,9 +88,10 @@ fn is_impaired(http: &Http, own: &ShardStatus, impairment: Impairment) -> bool {
 ///
 /// The reasons are vague on purpose: this endpoint needs no authentication.
 async fn sync(http: &Http, parameters: &Parameters) -> Result<(), &'static str> {
-    let time = match parameters.has("timeout") {
-        true => parameters.timeout(),
-        false => SYNC_TIME,
+    let time = if parameters.has("timeout") {
+        parameters.timeout()
+    } else {
+        SYNC_TIME
     };
     let deadline = Instant::now() + time;
     let allows_spare = parameters.has("allow_spare");

@@ -194,9 +194,10 @@ pub(super) async fn send(
     };
     let exchange = async {
         let link = shard.link().ok_or(Failure::NotExecuted)?;
-        match uses_link(request) {
-            true => link::exchange(&link, address, relayed, &progress).await,
-            false => Box::pin(connections::exchange(http, address, relayed, &progress)).await,
+        if uses_link(request) {
+            link::exchange(&link, address, relayed, &progress).await
+        } else {
+            Box::pin(connections::exchange(http, address, relayed, &progress)).await
         }
     };
     let response = exchange.or(lost).await?;

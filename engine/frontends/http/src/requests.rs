@@ -150,9 +150,10 @@ fn unavailable(reason: &str) -> Response {
 
 /// A 200 response with a JSON body, indented if `pretty` is set.
 pub(super) fn json_response(parameters: &Parameters, json: String) -> Response {
-    let json = match parameters.has("pretty") {
-        true => results::pretty(json.as_bytes()),
-        false => json.into_bytes(),
+    let json = if parameters.has("pretty") {
+        results::pretty(json.as_bytes())
+    } else {
+        json.into_bytes()
     };
     let json = Reservation::unchecked(json.len()).attach(json);
     build_response(StatusCode::OK, JSON, json)

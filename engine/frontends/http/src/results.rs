@@ -157,9 +157,10 @@ fn fields_of(rows: &PackedRows, form: Form) -> Vec<Field<'_>> {
 
 async fn write_rows(out: &mut JsonWriter, rows: &PackedRows, form: Form) {
     let fields = fields_of(rows, form);
-    let (open, close) = match form.is_associative {
-        true => ("{", "}"),
-        false => ("[", "]"),
+    let (open, close) = if form.is_associative {
+        ("{", "}")
+    } else {
+        ("[", "]")
     };
     if !form.is_associative {
         out.raw("\"columns\":[");
@@ -271,9 +272,10 @@ fn write_real(out: &mut JsonWriter, value: f64) {
 
 /// Formats a Unix timestamp, in seconds or milliseconds, as RFC 3339.
 fn time_of(value: i64) -> Option<String> {
-    let nanoseconds = match value.unsigned_abs() > SECONDS_MAX {
-        true => i128::from(value) * 1_000_000,
-        false => i128::from(value) * 1_000_000_000,
+    let nanoseconds = if value.unsigned_abs() > SECONDS_MAX {
+        i128::from(value) * 1_000_000
+    } else {
+        i128::from(value) * 1_000_000_000
     };
     let time = jiff::Timestamp::from_nanosecond(nanoseconds).ok()?;
     // RFC 3339 has no years before 0.

@@ -61,9 +61,10 @@ impl ScratchFile {
         let reserve = RESERVE_BYTES_MAX.min(disk.bytes / 10);
         // Some file systems do not report their size.
         let fits = disk.bytes == 0 || disk.free_bytes >= reserve + bytes;
-        match fits || self.bytes + bytes <= SMALL_BYTES {
-            true => Ok(()),
-            false => Err(file_error(&io::ErrorKind::StorageFull.into())),
+        if fits || self.bytes + bytes <= SMALL_BYTES {
+            Ok(())
+        } else {
+            Err(file_error(&io::ErrorKind::StorageFull.into()))
         }
     }
 

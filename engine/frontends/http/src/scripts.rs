@@ -135,9 +135,10 @@ impl Load<'_> {
                 }
             }
         }
-        match self.roll_back().await? {
-            true => Err(truncated()),
-            false => Ok(None),
+        if self.roll_back().await? {
+            Err(truncated())
+        } else {
+            Ok(None)
         }
     }
 

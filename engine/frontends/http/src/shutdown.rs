@@ -61,9 +61,10 @@ impl Shutdown {
         let (mut closed, mut is_registered) = (open.0.recv_async(), false);
         // This is polled several times for each request, and the channel takes a lock.
         let _ = poll_fn(|context| {
-            match std::mem::replace(&mut is_registered, true) && !self.is_closing() {
-                true => Poll::Pending,
-                false => Pin::new(&mut closed).poll(context),
+            if std::mem::replace(&mut is_registered, true) && !self.is_closing() {
+                Poll::Pending
+            } else {
+                Pin::new(&mut closed).poll(context)
             }
         })
         .await;

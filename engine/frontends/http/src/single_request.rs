@@ -132,12 +132,13 @@ async fn monitor(
     let path = parts.uri.path();
     if !(routes::is_health_check(path) || MONITORING_PATHS.contains(&path)) || !only_reads(&parts) {
         // An `EventSource` gives up after a 503, but reconnects after a closed connection.
-        return match changes::is_event_source(&parts) {
-            true => Err(io::ErrorKind::ConnectionRefused.into()),
-            false => Ok(plain(
+        return if changes::is_event_source(&parts) {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        } else {
+            Ok(plain(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("too many clients: {refusal}"),
-            )),
+            ))
         };
     }
     let origin = parts.headers.get(header::ORIGIN).cloned();

@@ -117,9 +117,10 @@ impl Parser {
             }
             Ok(())
         };
-        match json.get().starts_with('[') {
-            true => for_each(json, b'[', add)?,
-            false => add(None, json)?,
+        if json.get().starts_with('[') {
+            for_each(json, b'[', add)?;
+        } else {
+            add(None, json)?;
         }
         Ok(BatchStatement {
             sql: sql.ok_or(INVALID)?,

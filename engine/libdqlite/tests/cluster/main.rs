@@ -128,9 +128,10 @@ fn roles(members: &[Member]) -> Vec<(u64, Role)> {
 fn make_leader(members: &[Member], id: u64) {
     on_leader(members, |leader| {
         leader.assign_role(id, Role::Voter)?;
-        match leader.leader()?.is_some_and(|leader| leader.id == id) {
-            true => Ok(()),
-            false => leader.transfer_leadership(id),
+        if leader.leader()?.is_some_and(|leader| leader.id == id) {
+            Ok(())
+        } else {
+            leader.transfer_leadership(id)
         }
     });
 }

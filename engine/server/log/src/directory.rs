@@ -377,13 +377,14 @@ fn reject_file(root: &Path) -> Result<(), StorageError> {
     }
     let mut magic = [0; SQLITE_MAGIC.len()];
     let read = File::open(root).and_then(|mut file| file.read_exact(&mut magic));
-    let why = match read.is_ok() && magic == SQLITE_MAGIC {
-        true => format!(
+    let why = if read.is_ok() && magic == SQLITE_MAGIC {
+        format!(
             "it is a SQLite database file, but a node needs a data directory: name a new \
              directory, then copy the file into the cluster with `ringlite restore ADDR DB {}`",
             root.display()
-        ),
-        false => "it is a file, but a node needs a data directory".to_owned(),
+        )
+    } else {
+        "it is a file, but a node needs a data directory".to_owned()
     };
     let source = std::io::Error::new(ErrorKind::NotADirectory, why);
     Err(StorageError::io("use", root, source))

@@ -367,9 +367,10 @@ impl Identity {
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return match shard_directory::has_been_used(data) {
-                    true => Err(lost("it is missing")),
-                    false => Ok(None),
+                return if shard_directory::has_been_used(data) {
+                    Err(lost("it is missing"))
+                } else {
+                    Ok(None)
                 };
             }
             Err(source) => return Err(StorageError::io("read", &path, source)),

@@ -251,9 +251,10 @@ impl Log {
         state.start = start;
         state.records = VecDeque::new();
         for segment in std::mem::take(&mut state.segments) {
-            match keeps_segments {
-                true => _ = state.unreusable.remove(&segment),
-                false => self.release_segment(&mut state, segment),
+            if keeps_segments {
+                _ = state.unreusable.remove(&segment);
+            } else {
+                self.release_segment(&mut state, segment);
             }
         }
         state.segments.push_back(start.segment);

@@ -103,9 +103,10 @@ impl ManifestFile {
             let bytes = encode_with(&stamp, &manifest, &databases);
             (changed_ranges(&saved, &bytes), bytes)
         };
-        let (ranges, bytes) = match is_long {
-            true => executor::unblock_write(compare).await,
-            false => compare(),
+        let (ranges, bytes) = if is_long {
+            executor::unblock_write(compare).await
+        } else {
+            compare()
         };
         self.allocate(bytes.len() as u64).await?;
         for copy in &self.copies {

@@ -200,13 +200,12 @@ impl DataDirectory {
         let aside = set_aside::replaced_path(&root, pending.incarnation);
         let set_aside = || {
             let moved = shard_directory::path_in(&aside, 0);
-            match moved.exists() {
+            if moved.exists() {
                 // An interrupted attempt has moved the data, so this is an empty directory.
-                true => std::fs::remove_dir_all(&shard)?,
-                false => {
-                    directory::private().recursive(true).create(&aside)?;
-                    std::fs::rename(&shard, moved)?;
-                }
+                std::fs::remove_dir_all(&shard)?;
+            } else {
+                directory::private().recursive(true).create(&aside)?;
+                std::fs::rename(&shard, moved)?;
             }
             File::open(&root)?.sync_all()
         };

@@ -32,9 +32,10 @@ pub fn kept_backups(data: &Path) -> Vec<u64> {
 
 /// Replaces those ids durably.
 pub fn keep_backups(data: &Path, clusters: &[u64]) -> Result<(), StorageError> {
-    match kept_backups(data) == clusters {
-        true => Ok(()),
-        false => write(&data.join(KEEP_BACKUP), clusters),
+    if kept_backups(data) == clusters {
+        Ok(())
+    } else {
+        write(&data.join(KEEP_BACKUP), clusters)
     }
 }
 

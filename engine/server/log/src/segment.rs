@@ -134,9 +134,12 @@ pub(super) fn create(directory: &Path, number: u64, bytes: &[u8]) -> Result<(), 
 /// Renames a compacted segment on another thread. Returns false instead if overwriting it would
 /// need free space.
 pub(super) async fn reuse(from: PathBuf, to: PathBuf) -> Result<bool, StorageError> {
-    executor::unblock_write(move || match copy_on_write::make_overwritable(&from) {
-        true => rename(&from, &to).map(|()| true),
-        false => Ok(false),
+    executor::unblock_write(move || {
+        if copy_on_write::make_overwritable(&from) {
+            rename(&from, &to).map(|()| true)
+        } else {
+            Ok(false)
+        }
     })
     .await
 }

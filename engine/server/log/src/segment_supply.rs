@@ -287,9 +287,10 @@ impl Supply {
 
     fn next_to_remove(&self) -> Option<u64> {
         let useless = self.useless.borrow_mut().pop_front();
-        let useful = match self.taken_at.get().elapsed() < BUSY_FOR {
-            true => BUSY_OLD_SEGMENTS_MAX,
-            false => OLD_SEGMENTS_MAX,
+        let useful = if self.taken_at.get().elapsed() < BUSY_FOR {
+            BUSY_OLD_SEGMENTS_MAX
+        } else {
+            OLD_SEGMENTS_MAX
         };
         let mut old = self.old.borrow_mut();
         let has_surplus = old.len() > useful.min(self.affordable_segments());

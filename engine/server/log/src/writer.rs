@@ -215,9 +215,10 @@ pub async fn start(
     ));
     let lacks_base = recovered.lacks_base();
     // On a full disk the node starts without a segment, and serves what needs no log write.
-    let segment = match lacks_base {
-        true => Some(supply.take().await?),
-        false => supply.take_unless_full().await?,
+    let segment = if lacks_base {
+        Some(supply.take().await?)
+    } else {
+        supply.take_unless_full().await?
     };
     let log = Rc::new(index_log(
         &shard,

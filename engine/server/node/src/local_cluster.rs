@@ -275,11 +275,12 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     });
     let free = PORTS.filter_map(|_| ports.try_next()).take(count);
     let addresses: Vec<_> = free.map(|port| format!("127.0.0.1:{port}")).collect();
-    match addresses.len() == count {
-        true => Ok(addresses),
-        false => Err(io::Error::new(
+    if addresses.len() == count {
+        Ok(addresses)
+    } else {
+        Err(io::Error::new(
             io::ErrorKind::AddrInUse,
             "there are no free ports",
-        )),
+        ))
     }
 }

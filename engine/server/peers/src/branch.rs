@@ -43,9 +43,10 @@ impl Peers {
     /// # Errors
     /// The new id cannot be saved.
     pub async fn prepare_for_newcomer(&self) -> Result<(), StorageError> {
-        match self.place().is_first() && self.has_always_been_alone() {
-            true => self.branch.start(&self.identity).await,
-            false => Ok(()),
+        if self.place().is_first() && self.has_always_been_alone() {
+            self.branch.start(&self.identity).await
+        } else {
+            Ok(())
         }
     }
 

@@ -179,13 +179,14 @@ async fn consider(
         return Ok(());
     }
     directory.yield_to_source(pending, invitation.sender)?;
-    match is_safe {
-        true => info!("the cluster continues with another member's data"),
-        false => warn!(
+    if is_safe {
+        info!("the cluster continues with another member's data");
+    } else {
+        warn!(
             "the cluster at {address} has formed without this member, and may lack its newest \
              writes: they are kept in the subdirectory replaced-{:016x}",
             pending.incarnation
-        ),
+        );
     }
     Ok(())
 }
@@ -317,12 +318,13 @@ fn log_wait(own: NodeId, pending: &PendingRecovery, others: &[Report]) {
         DQLITE_ORIGIN => "start them with Ringlite's libdqlite too",
         _ => "start them with a copy of the recovered directory",
     };
-    match missing.is_empty() {
-        true => warn!("waiting for a member of the cluster to connect to this node"),
-        false => warn!(
+    if missing.is_empty() {
+        warn!("waiting for a member of the cluster to connect to this node");
+    } else {
+        warn!(
             "waiting to compare logs with a quorum; no report from {}: {remedy}, or recover the \
              cluster without them",
             missing.join(", ")
-        ),
+        );
     }
 }

@@ -27,9 +27,10 @@ pub fn is_claimed(identity: &Identity, request: &Hello) -> bool {
 
 fn caller(identity: &Identity, request: &Hello) -> Caller {
     // An application adds a member by id, and may give its address to a node with another id.
-    let is_meant = match identity.is_managed {
-        true => request.target.0 == identity.node,
-        false => request.target_incarnation != 0,
+    let is_meant = if identity.is_managed {
+        request.target.0 == identity.node
+    } else {
+        request.target_incarnation != 0
     };
     let is_related = have_common_origin(request.cluster, identity.cluster.unwrap_or(0));
     Caller {

@@ -295,9 +295,10 @@ impl Hello {
         if self.verdict != Verdict::NoCommonVersion {
             return self.verdict.to_string();
         }
-        let (whose, outdated, version_min) = match self.version_max < request.version_min {
-            true => ("its", "it", request.version_min),
-            false => ("this node's", "this node", self.version_min),
+        let (whose, outdated, version_min) = if self.version_max < request.version_min {
+            ("its", "it", request.version_min)
+        } else {
+            ("this node's", "this node", self.version_min)
         };
         let level = version_min.saturating_sub(1);
         format!(

@@ -50,9 +50,10 @@ impl Introduction {
     /// The address to report. An empty one keeps the address that the application has given to the
     /// cluster.
     fn reported_address(&self, identity: &Identity) -> String {
-        match identity.is_managed {
-            true => String::new(),
-            false => self.address.clone(),
+        if identity.is_managed {
+            String::new()
+        } else {
+            self.address.clone()
         }
     }
 

@@ -242,9 +242,10 @@ impl PeerLink {
         }
         // By then, the connection from a peer that has stopped has ended too.
         executor::sleep(REDIAL_AFTER).await;
-        match peers.incoming.borrow().contains_key(&self.peer.id) {
-            true => Duration::ZERO,
-            false => DIALER_REDIAL_AFTER_MAX,
+        if peers.incoming.borrow().contains_key(&self.peer.id) {
+            Duration::ZERO
+        } else {
+            DIALER_REDIAL_AFTER_MAX
         }
     }
 

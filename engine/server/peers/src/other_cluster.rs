@@ -116,9 +116,10 @@ impl Moves {
         {
             return;
         }
-        match self.is_leaving.get() {
-            true => response.verdict = Verdict::NotFormed,
-            false => self.stays_until.set(Some(Instant::now() + PROMISE_TIME)),
+        if self.is_leaving.get() {
+            response.verdict = Verdict::NotFormed;
+        } else {
+            self.stays_until.set(Some(Instant::now() + PROMISE_TIME));
         }
     }
 }

@@ -146,9 +146,10 @@ impl Outbox {
         let data = &rest[..rest.len().min(bytes)];
         let is_last = data.len() == rest.len();
         let delay = (!is_last || self.has_bulk()).then(|| now - queued.since);
-        let compressed = match self.should_compress(data.len()) {
-            true => self.compressor.compress(data),
-            false => None,
+        let compressed = if self.should_compress(data.len()) {
+            self.compressor.compress(data)
+        } else {
+            None
         };
         fragment::encode(data, compressed, delay, &mut self.ready);
         self.sent_bytes += data.len();

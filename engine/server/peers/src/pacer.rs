@@ -97,12 +97,13 @@ impl Pacer {
         is_background: bool,
         now: Instant,
     ) -> usize {
-        let (backlog, target) = match is_background {
-            true => (
+        let (backlog, target) = if is_background {
+            (
                 socket.unacknowledged_bytes,
                 2 * socket.round_trip_min + NETWORK_DELAY,
-            ),
-            false => (socket.unsent_bytes, SOCKET_DELAY),
+            )
+        } else {
+            (socket.unsent_bytes, SOCKET_DELAY)
         };
         if self.is_full {
             if backlog > self.limit_bytes / 4 {

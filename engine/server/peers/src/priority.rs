@@ -52,9 +52,10 @@ impl Ranking {
 }
 
 fn priority(id: NodeId, other_voters: &[NodeId], is_active: bool) -> Priority {
-    match is_active && !other_voters.is_empty() && !other_voters.contains(&id) {
-        true => Priority::Standby,
-        false => Priority::Normal,
+    if is_active && !other_voters.is_empty() && !other_voters.contains(&id) {
+        Priority::Standby
+    } else {
+        Priority::Normal
     }
 }
 

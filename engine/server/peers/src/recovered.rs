@@ -35,10 +35,11 @@ impl RecoveredMembers {
             return;
         }
         let mut incarnations = self.incarnations.borrow_mut();
-        let has_changed = match response.cluster == cluster {
+        let has_changed = if response.cluster == cluster {
             // An operator has put the original directory back.
-            true => incarnations.remove(&response.incarnation),
-            false => incarnations.insert(response.incarnation),
+            incarnations.remove(&response.incarnation)
+        } else {
+            incarnations.insert(response.incarnation)
         };
         if has_changed {
             self.changed.raise();

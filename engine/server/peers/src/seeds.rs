@@ -34,9 +34,10 @@ impl Seed {
     /// An IP address that was resolved from a name may soon belong to another node, and is in no
     /// certificate.
     pub(crate) fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
-        match self.host == host_of(&self.address) || advertised.is_empty() {
-            true => &self.address,
-            false => advertised,
+        if self.host == host_of(&self.address) || advertised.is_empty() {
+            &self.address
+        } else {
+            advertised
         }
     }
 }

@@ -244,9 +244,10 @@ impl BatchRunner {
     /// The error of a request that a stopping node does not execute.
     fn unavailable(&self, database: &str) -> Error {
         let shard = self.router.shard(database);
-        match shard.is_none_or(|shard| shard.leadership().is_stopped()) {
-            true => Error::Stopped,
-            false => Error::NotLeader { leader: None },
+        if shard.is_none_or(|shard| shard.leadership().is_stopped()) {
+            Error::Stopped
+        } else {
+            Error::NotLeader { leader: None }
         }
     }
 

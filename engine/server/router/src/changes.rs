@@ -124,9 +124,10 @@ impl WatchedDatabase {
 
     /// On a node that is cut off, a consumer would take the silence for an idle database.
     fn pending<T>(&self, rise: Rise) -> Result<Polled<T>> {
-        match self.shard.handle.watchers.is_cut_off() {
-            true => Err(self.shard.leadership().not_leader()),
-            false => Ok(Polled::Pending(rise)),
+        if self.shard.handle.watchers.is_cut_off() {
+            Err(self.shard.leadership().not_leader())
+        } else {
+            Ok(Polled::Pending(rise))
         }
     }
 
@@ -199,18 +200,22 @@ impl WatchedDatabase {
             },
         );
         // A stop interrupts the read, and the consumer has to continue elsewhere.
-        read.map_err(|error| match self.shard.leadership().is_stopped() {
-            true => Error::Stopped,
-            false => error,
+        read.map_err(|error| {
+            if self.shard.leadership().is_stopped() {
+                Error::Stopped
+            } else {
+                error
+            }
         })
     }
 
     /// Reserves the memory for reading a row or a batch of this size.
     fn reserve(&self, bytes: u64, timeout: Duration) -> Result<Reservation> {
         let bytes = (MEMORY_FACTOR * bytes.min(ROW_BYTES_MAX)) as usize;
-        match self.is_counted {
-            true => Ok(Reservation::wait_for_committed(bytes, timeout)?),
-            false => Ok(Reservation::default()),
+        if self.is_counted {
+            Ok(Reservation::wait_for_committed(bytes, timeout)?)
+        } else {
+            Ok(Reservation::default())
         }
     }
 
@@ -218,9 +223,10 @@ impl WatchedDatabase {
     fn spool(&self, reading: &Reading<'_>, copy: &ReadDatabase) -> Result<InitialCopy> {
         let mut log = ChangeLog::new(copy.temporary_directory());
         if let Some(captured) = Captured::load(reading, "main", None)? {
-            let row_bytes = match self.is_counted {
-                true => captured.row_bytes_max(reading, "main")?,
-                false => 0,
+            let row_bytes = if self.is_counted {
+                captured.row_bytes_max(reading, "main")?
+            } else {
+                0
             };
             let _memory = self.reserve(row_bytes, self.leader_timeout)?;
             captured.copy(reading, "main", &mut log)?;
@@ -384,17 +390,19 @@ pub fn poll_until<T>(
 
 impl InitialCopy {
     fn next_bytes(&self) -> u64 {
-        match self.next < self.log.batch_count() {
-            true => self.log.batch_bytes(self.next),
-            false => 0,
+        if self.next < self.log.batch_count() {
+            self.log.batch_bytes(self.next)
+        } else {
+            0
         }
     }
 
     fn next_batch(&mut self, end: ChangeCursor) -> Result<ChangeBatch> {
         // A copy of no tables is one empty batch.
-        let bytes = match self.next < self.log.batch_count() {
-            true => self.log.batch(self.next).map_err(log_error)?,
-            false => Vec::new(),
+        let bytes = if self.next < self.log.batch_count() {
+            self.log.batch(self.next).map_err(log_error)?
+        } else {
+            Vec::new()
         };
         let layout = |id| self.log.layouts().get(&id).cloned();
         let changes = codec::decode(&bytes, layout).ok_or_else(malformed)?;

@@ -103,9 +103,10 @@ impl NodeSession {
         let (settings, mut work) = (self.calls.settings_for_transaction(), Some(work));
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            let attempted = match self.runs_closures_locally() {
-                true => self.write_locally_async(settings, &mut work).await,
-                false => self.write_on_shard_async(settings, &mut work).await,
+            let attempted = if self.runs_closures_locally() {
+                self.write_locally_async(settings, &mut work).await
+            } else {
+                self.write_on_shard_async(settings, &mut work).await
             };
             if let Some(result) = route.settle(attempted) {
                 return result?;

@@ -64,9 +64,10 @@ impl Route {
 
     /// The tag to send with the next attempt, if the request has a write id.
     pub fn tag(&mut self, shard: &ShardClient) -> Option<WriteTag> {
-        self.retry.tag(match self.retry.has_key() {
-            true => Some(shard.readers.write_ids()),
-            false => shard.write_ids(),
+        self.retry.tag(if self.retry.has_key() {
+            Some(shard.readers.write_ids())
+        } else {
+            shard.write_ids()
         })
     }
 

@@ -88,9 +88,10 @@ impl fmt::Debug for InterruptHandle {
 impl NodeSession {
     /// A session that opens its database at its first request.
     pub(crate) fn new(shard: &Arc<ShardClient>, scope: Scope, settings: Settings) -> Self {
-        let after_loss = match scope.options.is_transaction {
-            true => AfterLoss::Final,
-            false => AfterLoss::Autocommit,
+        let after_loss = if scope.options.is_transaction {
+            AfterLoss::Final
+        } else {
+            AfterLoss::Autocommit
         };
         let scope = Arc::new(scope);
         Self {

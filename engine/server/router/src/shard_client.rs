@@ -168,15 +168,16 @@ impl ShardClient {
     /// The database does not exist, or this node would have to be the leader.
     pub async fn backup(&self, database: &str, is_local: bool) -> Result<BackupStream> {
         let (database, (sender, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
-        self.notify(match is_local {
-            true => ShardCommand::LocalBackup {
+        self.notify(if is_local {
+            ShardCommand::LocalBackup {
                 database,
                 chunks: sender,
-            },
-            false => ShardCommand::Backup {
+            }
+        } else {
+            ShardCommand::Backup {
                 database,
                 chunks: sender,
-            },
+            }
         });
         let first = chunks.recv_async().await.map_err(|_| Error::Stopped)?;
         let BackupChunk::Head(head) = first? else {

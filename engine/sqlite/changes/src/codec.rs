@@ -171,9 +171,10 @@ fn take_table(from: &mut &[u8]) -> Option<ChangedTable> {
 }
 
 fn take_row(from: &mut &[u8], table: &ChangedTable, before: &[Value]) -> Option<ChangedRow> {
-    let rowid = match table.has_rowid {
-        true => Some(take_signed(from)?),
-        false => None,
+    let rowid = if table.has_rowid {
+        Some(take_signed(from)?)
+    } else {
+        None
     };
     let values = (0..table.columns.len()).map(|column| {
         Some(match *from.split_off_first()? {

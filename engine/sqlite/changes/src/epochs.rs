@@ -128,10 +128,11 @@ impl Epoch {
     /// The stream clock, if this is the newest epoch and the newest batch has the time `last_ms`.
     /// Where the elapsed time is unknown, it counts the least that can have passed.
     pub fn clock_ms(&self, now: &Now, last_ms: i64) -> i64 {
-        let led_ms = match self.origin == now.origin {
-            true => now.boot_ms - now.leader_since_ns / NS_PER_MS,
+        let led_ms = if self.origin == now.origin {
+            now.boot_ms - now.leader_since_ns / NS_PER_MS
+        } else {
             // The database may have been restored a moment ago.
-            false => 0,
+            0
         };
         let clock_ms = match self.first {
             0 => last_ms.saturating_add(led_ms).min(now.wall_ms),

@@ -79,9 +79,10 @@ impl Access {
         database: &str,
     ) -> Result<(), Error> {
         let held = self.users.permissions(self.account, Some(database));
-        match held.overlaps(permissions) {
-            true => Ok(()),
-            false => Err(self.denied(permissions, database)),
+        if held.overlaps(permissions) {
+            Ok(())
+        } else {
+            Err(self.denied(permissions, database))
         }
     }
 
@@ -213,9 +214,10 @@ impl Needs {
                 found.map_or(Permissions::NONE, |(_, permissions)| *permissions)
             }
         };
-        match self.unresolved.is_empty() {
-            true => own | self.everywhere,
-            false => own | self.everywhere | Permissions::READ,
+        if self.unresolved.is_empty() {
+            own | self.everywhere
+        } else {
+            own | self.everywhere | Permissions::READ
         }
     }
 }
@@ -317,10 +319,13 @@ fn needed<'a>(context: &AuthContext<'a>) -> (Option<&'a str>, Permissions) {
         AuthAction::Read { .. } => Permissions::READ,
         AuthAction::Insert { table_name }
         | AuthAction::Delete { table_name }
-        | AuthAction::Update { table_name, .. } => match is_schema_table(table_name) {
-            true => Permissions::SCHEMA,
-            false => Permissions::WRITE,
-        },
+        | AuthAction::Update { table_name, .. } => {
+            if is_schema_table(table_name) {
+                Permissions::SCHEMA
+            } else {
+                Permissions::WRITE
+            }
+        }
         AuthAction::Pragma {
             pragma_name,
             pragma_value,

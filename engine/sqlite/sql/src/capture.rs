@@ -215,9 +215,10 @@ impl Recorder {
 
     /// Keeps the open transaction from committing.
     pub(super) fn fail(&self, error: Error) {
-        match self.is_joined.get() {
-            true => drop(self.failure.borrow_mut().get_or_insert(error)),
-            false => self.joint.veto_commit(),
+        if self.is_joined.get() {
+            self.failure.borrow_mut().get_or_insert(error);
+        } else {
+            self.joint.veto_commit();
         }
     }
 

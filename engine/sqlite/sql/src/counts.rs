@@ -167,9 +167,10 @@ unsafe fn counts_of<'a>(context: *mut ffi::sqlite3_context) -> (&'a Counts, *mut
 unsafe fn report(context: *mut ffi::sqlite3_context, count: i64, unset: i64, error: &CStr) {
     // SAFETY: the context is that of a call, and SQLite copies the message.
     unsafe {
-        match count == unset {
-            true => ffi::sqlite3_result_error(context, error.as_ptr(), -1),
-            false => ffi::sqlite3_result_int64(context, count),
+        if count == unset {
+            ffi::sqlite3_result_error(context, error.as_ptr(), -1);
+        } else {
+            ffi::sqlite3_result_int64(context, count);
         }
     }
 }

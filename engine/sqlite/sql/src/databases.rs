@@ -353,9 +353,10 @@ impl Sql {
             let path = self.directory.join(database.name());
             // The file of a later database may be the only copy, if the log has lost its creation.
             let is_of_another = database_mark::belongs_to_another(&path, id.0.0).unwrap_or(false);
-            match is_of_another || database.has_lost_its_file() && path.exists() {
-                true => self.vfs.close(database.name()),
-                false => self.vfs.remove(database.name())?,
+            if is_of_another || database.has_lost_its_file() && path.exists() {
+                self.vfs.close(database.name());
+            } else {
+                self.vfs.remove(database.name())?;
             }
         }
         Ok(removed)
@@ -478,9 +479,10 @@ impl Sql {
 
     /// What limits its checkpoints, if anything does.
     pub fn checkpoint_obstacle(&self, id: DatabaseId) -> Obstacle {
-        match self.databases.get(&id).is_some_and(Database::is_pin_oldest) {
-            true => Obstacle::Pin,
-            false => Obstacle::Readers,
+        if self.databases.get(&id).is_some_and(Database::is_pin_oldest) {
+            Obstacle::Pin
+        } else {
+            Obstacle::Readers
         }
     }
 

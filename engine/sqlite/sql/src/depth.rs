@@ -248,9 +248,10 @@ pub fn check_text(sql: &str) -> Result<(), Error> {
 pub fn add_authorizer(connection: &Connection) {
     type Name = *const c_char;
     extern "C" fn check(_: *mut c_void, _: c_int, _: Name, _: Name, _: Name, _: Name) -> c_int {
-        match is_exceeded() {
-            true => ffi::SQLITE_DENY,
-            false => ffi::SQLITE_OK,
+        if is_exceeded() {
+            ffi::SQLITE_DENY
+        } else {
+            ffi::SQLITE_OK
         }
     }
     // SAFETY: the connection is open, and the callback uses none of its arguments.
@@ -297,9 +298,10 @@ mod tests {
     #[inline(never)]
     fn descend() -> usize {
         let frame = std::hint::black_box([1_u8; 512]);
-        match is_exceeded() {
-            true => frame.as_ptr().addr(),
-            false => std::hint::black_box(descend()),
+        if is_exceeded() {
+            frame.as_ptr().addr()
+        } else {
+            std::hint::black_box(descend())
         }
     }
 

@@ -321,9 +321,10 @@ impl DirectRows<'_> {
         let mut state = self.direct.lock();
         let session = state.session()?;
         Ok(
-            match self.running.as_mut().is_some_and(|it| session.undo(it)) {
-                true => Error::returned_too_much(),
-                false => Error::result_too_large(),
+            if self.running.as_mut().is_some_and(|it| session.undo(it)) {
+                Error::returned_too_much()
+            } else {
+                Error::result_too_large()
             },
         )
     }

@@ -98,9 +98,10 @@ pub(super) fn limit_heap(bytes: usize) {
     bound_heap();
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     // SQLite's own limit then leaves room for reading the largest committed row.
-    let hard = match allocations::enforce_limit(bytes as usize) {
-        true => bytes.saturating_add(4 * i64::from(LENGTH_MAX)),
-        false => bytes,
+    let hard = if allocations::enforce_limit(bytes as usize) {
+        bytes.saturating_add(4 * i64::from(LENGTH_MAX))
+    } else {
+        bytes
     };
     // SAFETY: as in `bound_heap`, after which neither limit is 0.
     unsafe {

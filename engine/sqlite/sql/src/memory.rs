@@ -89,9 +89,10 @@ impl Exhausted {
     /// The reason for a request that needs `bytes` in all its reservations together.
     #[must_use]
     pub fn for_request_of(self, bytes: usize) -> Self {
-        match bytes > large_budget_bytes() {
-            true => Self::Always,
-            false => self,
+        if bytes > large_budget_bytes() {
+            Self::Always
+        } else {
+            self
         }
     }
 }
@@ -118,9 +119,10 @@ struct Overdraft;
 
 impl Overdraft {
     fn take() -> Option<Self> {
-        match IS_OVERDRAWN.swap(true, Ordering::Relaxed) {
-            true => None,
-            false => Some(Self),
+        if IS_OVERDRAWN.swap(true, Ordering::Relaxed) {
+            None
+        } else {
+            Some(Self)
         }
     }
 }
@@ -227,9 +229,10 @@ impl Reservation {
             return Err(Exhausted::Always);
         }
         if after > before {
-            let limit = match bytes > SMALL_BYTES_MAX {
-                true => large_budget_bytes(),
-                false => budget_bytes(),
+            let limit = if bytes > SMALL_BYTES_MAX {
+                large_budget_bytes()
+            } else {
+                budget_bytes()
             };
             let add = |used: usize| Some(used + after - before).filter(|used| *used <= limit);
             self.used

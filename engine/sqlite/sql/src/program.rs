@@ -97,9 +97,10 @@ impl Program {
         // SAFETY: as above. The text is used before the next step.
         let text = |column| unsafe {
             let start = ffi::sqlite3_column_text(statement, column);
-            match start.is_null() {
-                true => Err(ffi::SQLITE_NOMEM),
-                false => Ok(CStr::from_ptr(start.cast()).to_bytes()),
+            if start.is_null() {
+                Err(ffi::SQLITE_NOMEM)
+            } else {
+                Ok(CStr::from_ptr(start.cast()).to_bytes())
             }
         };
         *subprogram += u32::from(number(0) == 0);

@@ -165,9 +165,12 @@ impl Reader {
         bytes_max: usize,
         limits: &RunLimits,
     ) -> Result<Result<RowBatch, Error>, ReadFailure> {
-        let rows = self.gather(sql, parameters, limits, |bytes| match bytes > bytes_max {
-            true => Err(Error::result_too_large()),
-            false => Ok(()),
+        let rows = self.gather(sql, parameters, limits, |bytes| {
+            if bytes > bytes_max {
+                Err(Error::result_too_large())
+            } else {
+                Ok(())
+            }
         })?;
         Ok(rows.map(|(rows, _)| rows))
     }
@@ -180,9 +183,12 @@ impl Reader {
         limits: &RunLimits,
     ) -> Result<Result<(RowBatch, Reservation), Error>, ReadFailure> {
         let mut memory = Reservation::default();
-        let rows = self.gather(sql, &[], limits, |bytes| match bytes > bytes_max {
-            true => Err(Error::result_too_large()),
-            false => Ok(memory.resize(bytes)?),
+        let rows = self.gather(sql, &[], limits, |bytes| {
+            if bytes > bytes_max {
+                Err(Error::result_too_large())
+            } else {
+                Ok(memory.resize(bytes)?)
+            }
         })?;
         Ok(rows.and_then(|(rows, bytes)| {
             memory.resize(bytes)?;

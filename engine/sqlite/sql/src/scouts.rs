@@ -163,9 +163,10 @@ fn restrict(connection: &mut Connection, watch: &Arc<Watch>) -> rusqlite::Result
                 | AuthAction::Select
                 | AuthAction::Recursive
         );
-        match is_allowed && !depth::is_exceeded() && !watch.must_stop() {
-            true => Authorization::Allow,
-            false => Authorization::Deny,
+        if is_allowed && !depth::is_exceeded() && !watch.must_stop() {
+            Authorization::Allow
+        } else {
+            Authorization::Deny
         }
     }))
 }

@@ -259,9 +259,10 @@ impl Statement {
     /// Recompiles a PRAGMA, which SQLite applies or evaluates when it compiles it, and an EXPLAIN,
     /// which holds pointers into SQLite's cached schema.
     pub(super) fn renew(&mut self) -> Result<(), Error> {
-        match self.is_pragma || self.explains() {
-            true => self.recompile(),
-            false => Ok(()),
+        if self.is_pragma || self.explains() {
+            self.recompile()
+        } else {
+            Ok(())
         }
     }
 

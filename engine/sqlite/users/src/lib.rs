@@ -234,9 +234,10 @@ impl Users {
     /// The principal to send with a forwarded request. The other node treats it as freshly
     /// authenticated, so an account whose password has changed is forwarded as anonymous.
     pub fn forwarded_principal(&self, account: Account) -> Principal {
-        match self.has_current_password(account) {
-            true => self.principal(account),
-            false => Principal::Stranger,
+        if self.has_current_password(account) {
+            self.principal(account)
+        } else {
+            Principal::Stranger
         }
     }
 
@@ -277,19 +278,23 @@ impl Users {
         let permissions = match &state.known {
             Known::Starting => Permissions::NONE,
             Known::NoUsers if self.lacks_certificate(holder) => Permissions::NONE,
-            Known::NoUsers if database == Some(USERS_DATABASE) => match self.is_protected() {
-                true => Permissions::ALL.without(Permissions::OPERATE),
-                false => Permissions::NONE,
-            },
+            Known::NoUsers if database == Some(USERS_DATABASE) => {
+                if self.is_protected() {
+                    Permissions::ALL.without(Permissions::OPERATE)
+                } else {
+                    Permissions::NONE
+                }
+            }
             Known::NoUsers => Permissions::ALL,
             Known::Users(table) => {
                 let user = holder.and_then(|holder| holder.user(table));
                 user.map_or(Permissions::NONE, |user| user.permissions(database))
             }
         };
-        match holder.is_none_or(|holder| holder.may_create) {
-            true => permissions,
-            false => permissions.without(Permissions::CREATE),
+        if holder.is_none_or(|holder| holder.may_create) {
+            permissions
+        } else {
+            permissions.without(Permissions::CREATE)
         }
     }
 
@@ -304,9 +309,10 @@ impl Users {
         database: Option<&str>,
     ) -> Result<(), Refused> {
         let permissions = self.permissions(account, database);
-        match permissions.has(needed) {
-            true => Ok(()),
-            false => Err(self.refused(account, needed.without(permissions), database)),
+        if permissions.has(needed) {
+            Ok(())
+        } else {
+            Err(self.refused(account, needed.without(permissions), database))
         }
     }
 

@@ -19,9 +19,10 @@ pub enum PasswordError {
 /// # Errors
 /// The password is empty or too long.
 pub fn check_length(password: &str) -> Result<(), PasswordError> {
-    match (1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-        true => Ok(()),
-        false => Err(PasswordError::Length),
+    if (1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        Ok(())
+    } else {
+        Err(PasswordError::Length)
     }
 }
 

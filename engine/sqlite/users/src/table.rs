@@ -77,9 +77,10 @@ impl Table {
             if let (Value::Text(database), Value::Text(permission)) = (database, permission)
                 && let Some(permission) = Permissions::of_word(permission)
             {
-                match database.is_empty() {
-                    true => user.everywhere |= permission,
-                    false => *user.databases.entry(database.clone()).or_default() |= permission,
+                if database.is_empty() {
+                    user.everywhere |= permission;
+                } else {
+                    *user.databases.entry(database.clone()).or_default() |= permission;
                 }
             }
         }

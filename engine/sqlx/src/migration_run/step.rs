@@ -303,9 +303,10 @@ impl<'a> Step<'a> {
     }
 
     async fn begin(&mut self) -> Result<(), Error> {
-        let sql = match self.waiting.is_nested() {
-            true => &format!("SAVEPOINT {SAVEPOINT}"),
-            false => "BEGIN IMMEDIATE",
+        let sql = if self.waiting.is_nested() {
+            &format!("SAVEPOINT {SAVEPOINT}")
+        } else {
+            "BEGIN IMMEDIATE"
         };
         let suspended = self.suspend_query_only().await?;
         self.session.execute(sql).await?;
@@ -336,18 +337,20 @@ impl<'a> Step<'a> {
     }
 
     async fn commit(&self) -> Result<(), Error> {
-        match self.waiting.is_nested() {
-            true => self.session.execute(&format!("RELEASE {SAVEPOINT}")).await,
-            false => self.session.execute("COMMIT").await,
+        if self.waiting.is_nested() {
+            self.session.execute(&format!("RELEASE {SAVEPOINT}")).await
+        } else {
+            self.session.execute("COMMIT").await
         }
     }
 
     async fn roll_back(&self) {
         let undo = format!("ROLLBACK TO {SAVEPOINT}; RELEASE {SAVEPOINT}");
-        match self.waiting.is_nested() {
+        if self.waiting.is_nested() {
             // It fails only if the caller's transaction is lost, or the savepoint was never set.
-            true => drop(self.session.execute(&undo).await),
-            false => self.session.abort().await,
+            drop(self.session.execute(&undo).await);
+        } else {
+            self.session.abort().await;
         }
     }
 }

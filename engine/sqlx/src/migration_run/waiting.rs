@@ -57,9 +57,10 @@ impl Waiting {
 
     /// Fails if the run has been cancelled.
     pub(super) fn check(&self) -> Result<(), Error> {
-        match self.cancellation.is_requested.load(Relaxed) {
-            true => Err(database_error(ringlite_types::Error::interrupted())),
-            false => Ok(()),
+        if self.cancellation.is_requested.load(Relaxed) {
+            Err(database_error(ringlite_types::Error::interrupted()))
+        } else {
+            Ok(())
         }
     }
 

@@ -156,9 +156,10 @@ impl Caller {
         self.futures.insert(number, future);
         self.poll(number, world);
         self.issues_at = world.now
-            + match world.random.per_mille(20) {
-                true => world.idle_timeout_units + 10,
-                false => world.random.one_of(&[0, 0, 1, 1, 3, 8]),
+            + if world.random.per_mille(20) {
+                world.idle_timeout_units + 10
+            } else {
+                world.random.one_of(&[0, 0, 1, 1, 3, 8])
             };
     }
 

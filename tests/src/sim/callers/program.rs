@@ -46,9 +46,10 @@ impl Statement {
 pub(super) fn draw(random: &mut Random, ids: &mut i64) -> VecDeque<Statement> {
     let mut write = |random: &mut Random| {
         *ids += 1;
-        match random.per_mille(300) {
-            true => Statement::SlowWrite(*ids),
-            false => Statement::Write(*ids),
+        if random.per_mille(300) {
+            Statement::SlowWrite(*ids)
+        } else {
+            Statement::Write(*ids)
         }
     };
     if random.per_mille(250) {

@@ -55,9 +55,10 @@ fn increment(schema: &str, id: impl std::fmt::Display) -> String {
 
 impl Write {
     pub(super) fn drawn(number: i64, is_on_leader: bool, random: &mut Random) -> Self {
-        let shape = match is_on_leader && random.per_mille(300) {
-            true => Shape::Closure,
-            false => random.one_of(&[
+        let shape = if is_on_leader && random.per_mille(300) {
+            Shape::Closure
+        } else {
+            random.one_of(&[
                 Shape::Statement,
                 Shape::Statement,
                 Shape::Returning,
@@ -71,7 +72,7 @@ impl Write {
                 Shape::Batch,
                 Shape::BatchTransaction,
                 Shape::Transaction,
-            ]),
+            ])
         };
         let mut write = Self {
             shape,

@@ -50,9 +50,10 @@ impl Disk {
 
     /// A bit of the log flips. Returns whether one has.
     pub(crate) fn rot_log(&self, random: &mut Random) -> bool {
-        let place = match random.per_mille(700) {
-            true => self.record_at_stake(random),
-            false => self.any_record(random),
+        let place = if random.per_mille(700) {
+            self.record_at_stake(random)
+        } else {
+            self.any_record(random)
         };
         let Some(place) = place else {
             return false;
@@ -113,9 +114,10 @@ impl Disk {
         let hard_state = self.directory.hard_state();
         let [a, b] = self.directory.manifests();
         let bytes = HARD_STATE_COPY_BYTES as u64;
-        let copies = match random.per_mille(500) {
-            true => [(&hard_state, 0, 80), (&hard_state, bytes, 80)],
-            false => [(&a, 0, 88), (&b, 0, 88)],
+        let copies = if random.per_mille(500) {
+            [(&hard_state, 0, 80), (&hard_state, bytes, 80)]
+        } else {
+            [(&a, 0, 88), (&b, 0, 88)]
         };
         for (path, start, length) in copies {
             flip(path, start + random.below(length), random);

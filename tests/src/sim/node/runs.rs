@@ -104,9 +104,10 @@ impl Node {
 
     /// A few looks at the clock, or to the end.
     fn run_a_while(&mut self, mut paused: Paused) -> Stage {
-        let slice = match self.threads.per_mille(500) {
-            true => Duration::MAX,
-            false => Duration::ZERO,
+        let slice = if self.threads.per_mille(500) {
+            Duration::MAX
+        } else {
+            Duration::ZERO
         };
         for _ in 0..self.threads.between(1, 20) {
             match paused.resume(slice) {
@@ -164,12 +165,13 @@ impl Node {
 
     /// Another thread reads frames of a large transaction, and may fail.
     pub(super) fn read_frames(&mut self, offer: Offer, frames: Range<usize>, now: u64) {
-        let read = match self.threads.per_mille(self.frames_lost_per_mille) {
-            true => Input::FramesRead {
+        let read = if self.threads.per_mille(self.frames_lost_per_mille) {
+            Input::FramesRead {
                 offer,
                 pages: Err("its file cannot be read".into()),
-            },
-            false => self.running().databases.sql.read_frames(offer, frames)(),
+            }
+        } else {
+            self.running().databases.sql.read_frames(offer, frames)()
         };
         let due = now + self.threads.one_of(&[0, 0, 1, 5]);
         self.running().frames.push((due, read));

@@ -162,9 +162,10 @@ fn periods(range: &Value) -> Option<Vec<(Timestamp, Timestamp)>> {
 }
 
 fn check_is_real(outcome: &Outcome, state: &State) -> Result<(), String> {
-    match outcome.ledger.starts_with(&state.ledger) {
-        true => Ok(()),
-        false => Err(format!("the state of {} has never existed", state.moment)),
+    if outcome.ledger.starts_with(&state.ledger) {
+        Ok(())
+    } else {
+        Err(format!("the state of {} has never existed", state.moment))
     }
 }
 

@@ -101,9 +101,6 @@ pub(super) fn check_is_healthy(world: &World<'_>) {
             Some([only]) => is_unavoidable_loss(world, only) && !summary.contains("unreachable"),
             Some(_) => false,
         };
-        match is_healthy {
-            true => Ok(()),
-            false => Err(summary),
-        }
+        if is_healthy { Ok(()) } else { Err(summary) }
     });
 }

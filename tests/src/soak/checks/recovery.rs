@@ -38,9 +38,10 @@ pub(crate) fn await_members(world: &World<'_>) -> bool {
             .into_iter()
             .flatten();
         let has_converged = shards.all(|shard| shard["follows"] != false);
-        match (list.len(), voters) == (expected, 3) && has_converged {
-            true => Ok(()),
-            false => Err(format!("the members are {members}")),
+        if (list.len(), voters) == (expected, 3) && has_converged {
+            Ok(())
+        } else {
+            Err(format!("the members are {members}"))
         }
     });
     recovered.is_some()
@@ -79,9 +80,10 @@ pub(super) fn check_replicas(world: &World<'_>, database: &str) {
             digest.map(|it| it.digest).map_err(|it| it.to_string())
         });
         let digests: Vec<_> = digests.collect::<Result<_, _>>()?;
-        match digests.iter().all(|digest| *digest == digests[0]) {
-            true => Ok(()),
-            false => Err(format!("the digests of {database} are {digests:?}")),
+        if digests.iter().all(|digest| *digest == digests[0]) {
+            Ok(())
+        } else {
+            Err(format!("the digests of {database} are {digests:?}"))
         }
     });
 }

@@ -141,9 +141,10 @@ impl<'a> Injection<'a> {
 
     /// The victim, or all machines.
     fn one_or_all(&mut self) -> Vec<&'a Machine> {
-        match self.random.bool() {
-            true => vec![self.machine],
-            false => self.world.machines.iter().collect(),
+        if self.random.bool() {
+            vec![self.machine]
+        } else {
+            self.world.machines.iter().collect()
         }
     }
 

@@ -58,8 +58,9 @@ fn uncommitted(error: &ClientError) -> Failure {
 }
 
 fn failed_commit(error: &ClientError) -> Failure {
-    match error.is_outcome_unknown() || error.is_connection_lost() {
-        true => Failure::Unknown(error.to_string()),
-        false => uncommitted(error),
+    if error.is_outcome_unknown() || error.is_connection_lost() {
+        Failure::Unknown(error.to_string())
+    } else {
+        uncommitted(error)
     }
 }

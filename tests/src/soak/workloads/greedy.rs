@@ -75,12 +75,13 @@ fn write_large_rows(world: &World<'_>, random: &mut Rng) -> Result<(), ClientErr
 }
 
 fn post(world: &World<'_>, random: &mut Rng, user: &str, sql: &str) {
-    let (path, body) = match random.bool() {
-        true => (format!("/db/query?database={DATABASE}"), json!([sql])),
-        false => (
+    let (path, body) = if random.bool() {
+        (format!("/db/query?database={DATABASE}"), json!([sql]))
+    } else {
+        (
             format!("/hrana/{DATABASE}/v2/pipeline"),
             json!({"requests": [{"type": "execute", "stmt": {"sql": sql}}, {"type": "close"}]}),
-        ),
+        )
     };
     let request = Request::post(random.usize(..world.machines.len()), &path, &body);
     drop(world.access.http(Request { user, ..request }));

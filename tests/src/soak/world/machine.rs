@@ -101,9 +101,10 @@ impl Machine {
             "node {number} ended with {status}: {}",
             self.last_log_line()
         );
-        match status.code().is_some() && causes.iter().any(|it| troubles.contains(it)) {
-            true => world.journal.note(event),
-            false => world.journal.finding("exit", event),
+        if status.code().is_some() && causes.iter().any(|it| troubles.contains(it)) {
+            world.journal.note(event);
+        } else {
+            world.journal.finding("exit", event);
         }
     }
 

@@ -94,9 +94,10 @@ impl World<'_> {
         let add = ["user", "add", &self.access.addresses[0], name];
         self.retry(|| {
             let finished = self.administer(&[&add, options].concat());
-            match finished.code == Some(0) || finished.stderr.contains("exists") {
-                true => Ok(()),
-                false => Err(finished.stderr),
+            if finished.code == Some(0) || finished.stderr.contains("exists") {
+                Ok(())
+            } else {
+                Err(finished.stderr)
             }
         });
     }

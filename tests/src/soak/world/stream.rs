@@ -103,9 +103,10 @@ impl Stream {
             let what = format_args!("the consumer of {database} has to start again: {cause}");
             let begun = self.copy.lock().unwrap().begun;
             let troubles = world.troubles.between(begun, world.journal.now());
-            match troubles.contains(&Trouble::Recovery) && cause.contains("has expired") {
-                true => world.journal.note(what),
-                false => world.journal.finding("stream end", what),
+            if troubles.contains(&Trouble::Recovery) && cause.contains("has expired") {
+                world.journal.note(what);
+            } else {
+                world.journal.finding("stream end", what);
             }
         }
     }

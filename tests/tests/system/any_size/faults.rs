@@ -142,9 +142,10 @@ fn meet(kind: Kind, fault: Fault, points: Option<usize>) {
             nodes.kill(last);
             std::fs::remove_dir_all(directory.path().join(format!("node-{last}"))).unwrap();
         }
-        match state == after {
-            true => nodes.leader().drop_database(&work.database).unwrap(),
-            false => left = Some(work),
+        if state == after {
+            nodes.leader().drop_database(&work.database).unwrap();
+        } else {
+            left = Some(work);
         }
         done += usize::from(state == after);
     }

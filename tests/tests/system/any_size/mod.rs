@@ -49,9 +49,10 @@ fn directory() -> tempfile::TempDir {
 
 /// Three voters.
 fn three(directory: &Path, arguments: &[&str]) -> Nodes {
-    let steady = match is_measured() {
-        true => ["--election-timeout", "250ms"],
-        false => scene::STEADY,
+    let steady = if is_measured() {
+        ["--election-timeout", "250ms"]
+    } else {
+        scene::STEADY
     };
     let mut nodes = Nodes::start(PROGRAM, directory, &[&steady, arguments].concat());
     nodes.join();

@@ -123,9 +123,10 @@ impl Work {
         drop(write());
         drop(dump);
         let ended = shell.wait_with_output().unwrap();
-        match ended.status.success() {
-            true => Ok(()),
-            false => Err(String::from_utf8_lossy(&ended.stderr).trim().to_owned()),
+        if ended.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&ended.stderr).trim().to_owned())
         }
     }
 

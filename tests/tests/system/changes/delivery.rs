@@ -34,9 +34,10 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
     };
     let preflight = wait_until("the node serves HTTP", || {
         let preflight = response("OPTIONS", "/db/changes?", "*/*");
-        match preflight.starts_with("http/1.0 200") {
-            true => Ok(preflight),
-            false => Err(preflight),
+        if preflight.starts_with("http/1.0 200") {
+            Ok(preflight)
+        } else {
+            Err(preflight)
         }
     });
     assert!(preflight.contains("last-event-id"), "{preflight}");

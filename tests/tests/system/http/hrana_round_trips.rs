@@ -83,9 +83,12 @@ fn run_in_one_round_trip(nodes: &Nodes, leader: &str, baton: &Value, requests: &
     let before = last_index(leader);
     thread::scope(|scope| {
         let running = scope.spawn(|| run(leader, baton, requests));
-        wait_until("proposed", || match last_index(leader) > before {
-            true => Ok(()),
-            false => Err(format!("waiting for a quorum: {requests:?}")),
+        wait_until("proposed", || {
+            if last_index(leader) > before {
+                Ok(())
+            } else {
+                Err(format!("waiting for a quorum: {requests:?}"))
+            }
         });
         assert!(!running.is_finished(), "a response without a quorum");
         signal_followers(nodes, Signal::CONT);

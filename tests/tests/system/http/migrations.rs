@@ -56,9 +56,10 @@ fn send(address: &str, form: Form, sql: &str) -> Result<(), String> {
         ),
     };
     let answer = ask(address, "POST", path, &body.to_string());
-    match answer.text().contains("\"error\"") {
-        true => Err(answer.text().to_owned()),
-        false => Ok(()),
+    if answer.text().contains("\"error\"") {
+        Err(answer.text().to_owned())
+    } else {
+        Ok(())
     }
 }
 

@@ -587,9 +587,10 @@ fn a_request_leaves_nothing_to_the_next_callers() {
     execute("INSERT INTO foo (name) VALUES ('kept')");
     wait_until("as new as the newest write", || {
         let counted = local("", count[0].as_str().unwrap());
-        match counted["values"] == json!([[5]]) {
-            true => Ok(()),
-            false => Err(counted.to_string()),
+        if counted["values"] == json!([[5]]) {
+            Ok(())
+        } else {
+            Err(counted.to_string())
         }
     });
 }

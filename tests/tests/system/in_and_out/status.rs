@@ -15,9 +15,10 @@ fn wait_for_verdict(nodes: &Nodes, verdict: &str) -> String {
         let mut terminal = Terminal::open(command);
         terminal.wait_for(|line| line.starts_with("exit ") && line.ends_with('.'));
         let screen = terminal.text();
-        match screen.starts_with(verdict) && screen.ends_with("exit 0.") {
-            true => Ok(screen),
-            false => Err(screen),
+        if screen.starts_with(verdict) && screen.ends_with("exit 0.") {
+            Ok(screen)
+        } else {
+            Err(screen)
         }
     })
 }

@@ -162,9 +162,10 @@ impl Workload {
                 thread::sleep(pause_max.mul_f64(random.f64()));
                 client.stop_writer(random.choice(DATABASES).unwrap())?;
                 self.cancellations.fetch_add(1, SeqCst);
-                pause_max = match self.commits_in(0) == commits {
-                    true => pause_max + CANCEL_PAUSE_MAX,
-                    false => CANCEL_PAUSE_MAX,
+                pause_max = if self.commits_in(0) == commits {
+                    pause_max + CANCEL_PAUSE_MAX
+                } else {
+                    CANCEL_PAUSE_MAX
                 };
             }
             Ok(())
@@ -177,9 +178,10 @@ impl Workload {
     fn wait_for_progress(&self) {
         for (protocol, commits) in PROTOCOLS.iter().zip(self.commits_in(COMMITS_PER_PHASE)) {
             wait_until(&format!("more commits over {protocol:?}"), || {
-                match self.commits[*protocol as usize].load(SeqCst) >= commits {
-                    true => Ok(()),
-                    false => Err(format!("{:?}", self.history.lock().unwrap().last())),
+                if self.commits[*protocol as usize].load(SeqCst) >= commits {
+                    Ok(())
+                } else {
+                    Err(format!("{:?}", self.history.lock().unwrap().last()))
                 }
             });
         }

@@ -144,9 +144,10 @@ impl<'a> Caller<'a> {
         let mut client = client.map_err(|error| Failure::Aborted(error.to_string()))?;
         for &sql in statements {
             self.pause();
-            let result = match sql.starts_with("SELECT") {
-                true => client.query(sql, &[]).map(|batch| batch.rows),
-                false => client.execute(sql, &[]).map(|_| Vec::new()),
+            let result = if sql.starts_with("SELECT") {
+                client.query(sql, &[]).map(|batch| batch.rows)
+            } else {
+                client.execute(sql, &[]).map(|_| Vec::new())
             };
             let rows = result.map_err(|error| {
                 let is_unknown = error.is_outcome_unknown() || error.is_connection_lost();
@@ -263,9 +264,10 @@ impl Plan {
 
 impl Failure {
     fn new(may_have_committed: bool, cause: String) -> Self {
-        match may_have_committed {
-            true => Self::Unknown(cause),
-            false => Self::Aborted(cause),
+        if may_have_committed {
+            Self::Unknown(cause)
+        } else {
+            Self::Aborted(cause)
         }
     }
 }

@@ -58,9 +58,10 @@ impl Scenario<'_> {
         let mut remaining = self.random.usize(1..5);
         while remaining > 0 && !has_failed(&end) {
             // A setting that no statement uses would fail the commit.
-            let statement = match plan.statements.last().is_some_and(Statement::is_setting) {
-                true => Statement::plain("SELECT 1"),
-                false => self.generator.next(|it| writes || it.is_query()),
+            let statement = if plan.statements.last().is_some_and(Statement::is_setting) {
+                Statement::plain("SELECT 1")
+            } else {
+                self.generator.next(|it| writes || it.is_query())
             };
             let response = model.run(&statement);
             if has_failed(&response) && (self.random.bool() || !model.in_transaction()) {

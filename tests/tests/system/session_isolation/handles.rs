@@ -76,14 +76,16 @@ impl Handle {
                 let executed = block_on(client.execute(sql, values));
                 executed.map_or_else(|error| of_error(&error), response::executed)
             }
-            (Self::Embedded(database), true) => of_rows(match is_variant {
-                true => block_on(database.query_async(sql, values)),
-                false => database.query(sql, values),
+            (Self::Embedded(database), true) => of_rows(if is_variant {
+                block_on(database.query_async(sql, values))
+            } else {
+                database.query(sql, values)
             }),
             (Self::Embedded(database), false) => {
-                let executed = match is_variant {
-                    true => block_on(database.execute_async(sql, values)),
-                    false => database.execute(sql, values),
+                let executed = if is_variant {
+                    block_on(database.execute_async(sql, values))
+                } else {
+                    database.execute(sql, values)
                 };
                 executed.map_or_else(|error| of_error(&error), response::executed)
             }
@@ -102,9 +104,10 @@ fn run_prepared(
         all.insert(statement.sql.clone(), client.prepare(&statement.sql)?);
     }
     let (prepared, values) = (&all[&statement.sql], &statement.parameters);
-    Ok(match statement.returns_rows() {
-        true => of_batch(client.query_prepared(prepared, values)),
-        false => response::executed(client.execute_prepared(prepared, values)?),
+    Ok(if statement.returns_rows() {
+        of_batch(client.query_prepared(prepared, values))
+    } else {
+        response::executed(client.execute_prepared(prepared, values)?)
     })
 }
 

@@ -27,9 +27,10 @@ impl Stream {
     }
 
     pub(super) fn run(&mut self, cluster: &Cluster, statement: &Statement) -> Response {
-        let request = match statement.is_script() {
-            true => json!({"type": "sequence", "sql": statement.sql}),
-            false => json!({"type": "execute", "stmt": encode(statement)}),
+        let request = if statement.is_script() {
+            json!({"type": "sequence", "sql": statement.sql})
+        } else {
+            json!({"type": "execute", "stmt": encode(statement)})
         };
         let result = self.send(cluster, request);
         result.map_or_else(|error| error, |it| decode(statement, &it))
@@ -96,9 +97,12 @@ fn encode(statement: &Statement) -> Json {
 
 fn decode(statement: &Statement, result: &Json) -> Response {
     let integer = |text: &Json| json!(text.as_str().map(|it| it.parse::<i64>().unwrap()));
-    let value = |value: &Json| match value["type"] == "integer" {
-        true => integer(&value["value"]),
-        false => value["value"].clone(),
+    let value = |value: &Json| {
+        if value["type"] == "integer" {
+            integer(&value["value"])
+        } else {
+            value["value"].clone()
+        }
     };
     let mut response = response::done();
     if statement.returns_rows() {

@@ -89,10 +89,11 @@ impl Model {
                 return response::rejection("while databases are attached");
             }
             self.has_analyzed |= sql.contains("ANALYZE") || sql.contains("PRAGMA optimize");
-            let optimize = match sql.contains("PRAGMA optimize") && self.is_query_only() {
-                true => "PRAGMA nothing_at_all",
+            let optimize = if sql.contains("PRAGMA optimize") && self.is_query_only() {
+                "PRAGMA nothing_at_all"
+            } else {
                 // The default mask, and the bit for all tables.
-                false => "PRAGMA optimize(0x1fffe)",
+                "PRAGMA optimize(0x1fffe)"
             };
             let sql = sql.replace("PRAGMA optimize", optimize);
             let sql = sql.replace(

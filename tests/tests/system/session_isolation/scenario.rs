@@ -157,9 +157,10 @@ impl<'a> Scenario<'a> {
             "{caller}: {statement}{}",
             error.unwrap_or_default()
         ));
-        match response::matches(found, expected) {
-            true => Ok(()),
-            false => Err(format!("   found {found}\nexpected {expected}")),
+        if response::matches(found, expected) {
+            Ok(())
+        } else {
+            Err(format!("   found {found}\nexpected {expected}"))
         }
     }
 

@@ -159,9 +159,10 @@ impl Scenario<'_> {
         let query = (self.generator).next(|it| it.is_query() && it.parameters.is_empty());
         let client = Client::connect_to(&self.cluster.address(node));
         let found = client.and_then(|mut it| it.query_at(level, self.database, &query.sql));
-        let expected = match query.reads_counters() {
-            true => response::rejection("use the level linearizable"),
-            false => Model::open(self.directory).run(&query),
+        let expected = if query.reads_counters() {
+            response::rejection("use the level linearizable")
+        } else {
+            Model::open(self.directory).run(&query)
         };
         let caller = format!("Dqlite at node {node}, {level:?}");
         self.check(&caller, &query, &handles::of_batch(found), &expected)

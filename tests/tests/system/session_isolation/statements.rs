@@ -79,9 +79,10 @@ impl Statement {
 impl fmt::Display for Statement {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sql = self.sql.replace(&" ".repeat(PADDING_BYTES), " padding ");
-        match self.parameters.is_empty() {
-            true => write!(out, "{sql:?}"),
-            false => write!(out, "{sql:?} {:?}", self.parameters),
+        if self.parameters.is_empty() {
+            write!(out, "{sql:?}")
+        } else {
+            write!(out, "{sql:?} {:?}", self.parameters)
         }
     }
 }

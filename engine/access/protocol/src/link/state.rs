@@ -57,9 +57,10 @@ impl Incoming {
         if self.is_complete || self.consumed < self.window / 2 {
             return None;
         }
-        let growth = match self.is_buffered || self.chunks.is_empty() {
-            true => self.window.min(WINDOW_BYTES_MAX - self.window),
-            false => 0,
+        let growth = if self.is_buffered || self.chunks.is_empty() {
+            self.window.min(WINDOW_BYTES_MAX - self.window)
+        } else {
+            0
         };
         let bytes = std::mem::take(&mut self.consumed) + growth;
         self.window += growth;
@@ -197,9 +198,10 @@ impl State {
         };
         call.outgoing.parts.push_back(part);
         call.outgoing.is_complete = is_last;
-        match call.outgoing.has_started {
-            true => self.schedule(id),
-            false => self.send_chunk(id),
+        if call.outgoing.has_started {
+            self.schedule(id);
+        } else {
+            self.send_chunk(id);
         }
     }
 

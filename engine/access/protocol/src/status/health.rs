@@ -56,9 +56,10 @@ impl NodeStatus {
         }
         let voters = self.first.voters(MemberStatus::is_reachable);
         // A removed node may list members that the cluster no longer has.
-        self.losses_survived = Some(match self.first.removed {
-            true => 0,
-            false => voters.failures_tolerated(),
+        self.losses_survived = Some(if self.first.removed {
+            0
+        } else {
+            voters.failures_tolerated()
         });
     }
 
@@ -109,9 +110,10 @@ impl NodeStatus {
             1 => problems.push_str(", 1 warning"),
             count => problems.push_str(&format!(", {count} warnings")),
         }
-        let health = match problems.is_empty() && voters.reachable == voters.total {
-            true => "healthy",
-            false => "degraded",
+        let health = if problems.is_empty() && voters.reachable == voters.total {
+            "healthy"
+        } else {
+            "degraded"
         };
         let tolerated = match voters.failures_tolerated() {
             0 => "none".to_owned(),

@@ -86,9 +86,10 @@ impl Retry {
 
     /// An error that means "no effect", unless an earlier attempt may have had one.
     pub(super) fn unless_in_doubt(&self, error: Error) -> Error {
-        match self.is_in_doubt() {
-            true => Error::OutcomeUnknown,
-            false => error,
+        if self.is_in_doubt() {
+            Error::OutcomeUnknown
+        } else {
+            error
         }
     }
 
@@ -137,9 +138,10 @@ impl Retry {
     /// Takes the outcome of an attempt. Returns the result of the request, or `None` if it
     /// continues.
     pub fn settle<T>(&mut self, attempted: Attempted<T>) -> Option<Result<T>> {
-        let attempted = match self.is_in_doubt() {
-            true => attempted.map_err(Failure::of_retry),
-            false => attempted,
+        let attempted = if self.is_in_doubt() {
+            attempted.map_err(Failure::of_retry)
+        } else {
+            attempted
         };
         let result = match attempted {
             Ok(value) => Ok(value),
@@ -148,9 +150,10 @@ impl Retry {
             Err(Failure::Unknown { in_transaction }) => {
                 if !self.is_in_doubt() {
                     self.deadline = None;
-                    self.attempt = match in_transaction {
-                        true => Attempt::ResumeOnly,
-                        false => Attempt::Retry,
+                    self.attempt = if in_transaction {
+                        Attempt::ResumeOnly
+                    } else {
+                        Attempt::Retry
                     };
                 }
                 return None;

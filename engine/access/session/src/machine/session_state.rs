@@ -129,9 +129,10 @@ impl SessionState {
                 ..SessionReport::default()
             },
             previous: self.session.map(|session| (session, self.report)),
-            counts: match counts == SessionCounts::default() {
-                true => Counts::Reported,
-                false => Counts::Sent,
+            counts: if counts == SessionCounts::default() {
+                Counts::Reported
+            } else {
+                Counts::Sent
             },
             lost_counts: self.lost_counts,
             is_lost: self.is_lost || self.report.has_private_state,
@@ -216,9 +217,10 @@ impl SessionState {
 
     /// Adds the presumption to what call `number` has found, unless that call refutes it.
     fn revise_presumption(&mut self, number: u64) {
-        match number < self.presumption.holds_below {
-            true => self.add_effects(self.presumption.creates, self.presumption.commits),
-            false => self.presumption = Presumption::default(),
+        if number < self.presumption.holds_below {
+            self.add_effects(self.presumption.creates, self.presumption.commits);
+        } else {
+            self.presumption = Presumption::default();
         }
     }
 
@@ -272,9 +274,10 @@ impl SessionState {
         }
         let what = "the value of last_insert_rowid() or changes() was lost with the connection to \
                     the leader: use RETURNING or a transaction";
-        match is_read {
-            true => Err(Error::misuse(ffi::SQLITE_ABORT, what)),
-            false => Ok(()),
+        if is_read {
+            Err(Error::misuse(ffi::SQLITE_ABORT, what))
+        } else {
+            Ok(())
         }
     }
 }

@@ -345,9 +345,10 @@ impl<'a> Claimant<'a> {
     /// recover` was told to keep.
     fn succeed(&self, manifest: &mut Manifest) -> Result<()> {
         if manifest.former_clusters.contains(&self.cluster()) {
-            return Err(self.foreign(match manifest.cluster == RELEASED {
-                true => "`ringlite archive release` has taken it from this cluster",
-                false => "another cluster has taken it over",
+            return Err(self.foreign(if manifest.cluster == RELEASED {
+                "`ringlite archive release` has taken it from this cluster"
+            } else {
+                "another cluster has taken it over"
             }));
         }
         if !predecessors::kept_backups(self.data).contains(&manifest.last_owner()) {
@@ -377,13 +378,14 @@ impl<'a> Claimant<'a> {
         if is_newer || self.has_diverged(manifest)? {
             WholeFile::create(&mark)?.finish()?;
         }
-        match mark.exists() {
-            true => Err(self.conflict(
+        if mark.exists() {
+            Err(self.conflict(
                 "it has commits that this cluster lacks, which seems to run on old copies of its \
                  disks",
                 "",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

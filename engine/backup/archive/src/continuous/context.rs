@@ -135,9 +135,10 @@ impl Context {
     }
 
     pub(super) fn check_running(&self) -> Result<()> {
-        match self.is_cancelled.load(Ordering::Relaxed) {
-            true => Err(Error::Unavailable),
-            false => Ok(()),
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            Err(Error::Unavailable)
+        } else {
+            Ok(())
         }
     }
 }
@@ -194,9 +195,10 @@ impl<'a> ShardBackup<'a> {
     /// The moment that has certainly been reached, whatever the wall clock shows.
     pub(super) fn now(&self, manifest: &Manifest) -> Moment {
         let stopwatch = self.stopwatch();
-        match stopwatch.newest == manifest.newest {
-            true => stopwatch.at(uptime()).earliest,
-            false => manifest.newest,
+        if stopwatch.newest == manifest.newest {
+            stopwatch.at(uptime()).earliest
+        } else {
+            manifest.newest
         }
     }
 

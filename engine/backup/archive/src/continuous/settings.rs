@@ -40,9 +40,10 @@ pub(super) fn check(settings: &BackupSettings) -> Result<(), &'static str> {
         return Err("the intervals and retention of a backup need --backup-to");
     }
     let has_backup = settings.destination.is_some() || settings.restore_from.is_some();
-    match settings.key_file.is_some() && !has_backup {
-        true => Err("--backup-key needs --backup-to or --restore-from"),
-        false => Ok(()),
+    if settings.key_file.is_some() && !has_backup {
+        Err("--backup-key needs --backup-to or --restore-from")
+    } else {
+        Ok(())
     }
 }
 

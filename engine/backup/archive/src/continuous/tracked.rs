@@ -135,19 +135,18 @@ impl Tracked {
     pub(super) fn align(&mut self, timeline: &Timeline, shard: &ShardBackup<'_>) -> Result<()> {
         let context = shard.context;
         if self.has_changed() {
-            let mut stored = match timeline.tip.content.page_count < CHECKSUMMED_PAGES_MIN {
+            let mut stored = if timeline.tip.content.page_count < CHECKSUMMED_PAGES_MIN {
                 // Sending all pages is cheaper than the downloads.
-                true => Checksums::new(&context.scratch),
-                false => {
-                    let chain = Chain::list(&context.store, timeline, &context.scratch)?;
-                    match chain.checksums_at_tip() {
-                        // An archived object or a missing old key must not stop the backup.
-                        Err(Error::Unreadable(damage)) if shard.check_claim().is_ok() => {
-                            warn!("uploading all pages of {}: {damage}", self.name);
-                            Checksums::new(&context.scratch)
-                        }
-                        stored => stored?,
+                Checksums::new(&context.scratch)
+            } else {
+                let chain = Chain::list(&context.store, timeline, &context.scratch)?;
+                match chain.checksums_at_tip() {
+                    // An archived object or a missing old key must not stop the backup.
+                    Err(Error::Unreadable(damage)) if shard.check_claim().is_ok() => {
+                        warn!("uploading all pages of {}: {damage}", self.name);
+                        Checksums::new(&context.scratch)
                     }
+                    stored => stored?,
                 }
             };
             self.unread

@@ -267,20 +267,24 @@ impl<'a> Writer<'a> {
 
     fn stamp(&self, manifest: &Manifest, state: State) -> Stamp {
         let (time, expected) = (state.time, self.shard.stopwatch().at(state.taken_at));
-        let stamp_after = |floor: Moment| match manifest.oldest().is_none() && time > floor {
-            // The first state has no earlier one that its time could contradict.
-            true => Stamp {
-                moment: time,
-                time,
-                period: None,
-            },
-            false => manifest.clock.stamp(time, expected, floor),
+        let stamp_after = |floor: Moment| {
+            if manifest.oldest().is_none() && time > floor {
+                // The first state has no earlier one that its time could contradict.
+                Stamp {
+                    moment: time,
+                    time,
+                    period: None,
+                }
+            } else {
+                manifest.clock.stamp(time, expected, floor)
+            }
         };
         let stamp = stamp_after(manifest.newest);
         // An upload that has failed under a wrong clock must not move the moments.
-        match self.attempted >= stamp.moment && self.attempted.since(stamp.moment) < PIN_TIME_MAX {
-            true => stamp_after(self.attempted),
-            false => stamp,
+        if self.attempted >= stamp.moment && self.attempted.since(stamp.moment) < PIN_TIME_MAX {
+            stamp_after(self.attempted)
+        } else {
+            stamp
         }
     }
 

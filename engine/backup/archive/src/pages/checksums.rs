@@ -81,12 +81,13 @@ impl Checksums {
             read.replace(number, u64::from_le_bytes(read_array(&mut input)?))?;
         }
         let digest = u64::from_le_bytes(read_array(&mut input)?);
-        match digest == read.whole.digest && input.read(&mut [0])? == 0 {
-            true => Ok(read),
-            false => Err(io::Error::new(
+        if digest == read.whole.digest && input.read(&mut [0])? == 0 {
+            Ok(read)
+        } else {
+            Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "it fails its checksum",
-            )),
+            ))
         }
     }
 }

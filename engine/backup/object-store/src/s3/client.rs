@@ -159,9 +159,10 @@ impl Client {
         }
         let is_https =
             (location.proxy.iter().chain([bucket.base_url()])).any(|url| url.scheme() == "https");
-        let roots = match is_https || choice.is_service() {
-            true => trusted_roots(&configured, is_https)?,
-            false => Vec::new(),
+        let roots = if is_https || choice.is_service() {
+            trusted_roots(&configured, is_https)?
+        } else {
+            Vec::new()
         };
         let route = Route::new(&roots, location.proxy.as_ref(), variable)?;
         Ok(Client {
@@ -317,9 +318,10 @@ impl Client {
     }
 
     fn sign(&self, request: &Request<'_>, signer: &Signer) -> String {
-        let url = match request.is_for_bucket {
-            true => self.bucket.base_url().clone(),
-            false => self.bucket.object_url(&self.full_key(request.key)),
+        let url = if request.is_for_bucket {
+            self.bucket.base_url().clone()
+        } else {
+            self.bucket.object_url(&self.full_key(request.key))
         };
         let credentials = &signer.credentials;
         let signed = rusty_s3::signing::sign(
@@ -342,9 +344,10 @@ impl Client {
         request: &Request<'_>,
         reply: Reply,
     ) -> Result<Reply, StoreError> {
-        match reply.is_success() {
-            true => Ok(reply),
-            false => Err(self.rejected(request, &reply)),
+        if reply.is_success() {
+            Ok(reply)
+        } else {
+            Err(self.rejected(request, &reply))
         }
     }
 

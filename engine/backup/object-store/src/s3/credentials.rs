@@ -157,9 +157,10 @@ fn origin_in(profile: &Profile, file: ProfileFile) -> Result<Option<Origin>, Str
 fn service_in(variable: Variables<'_>) -> Result<Option<Service>, String> {
     let is_set = |name: &str| variable(name).is_some();
     if is_set("AWS_WEB_IDENTITY_TOKEN_FILE") {
-        return match is_set("AWS_ROLE_ARN") {
-            true => Ok(Some(Service::WebIdentity)),
-            false => Err("AWS_WEB_IDENTITY_TOKEN_FILE is set without AWS_ROLE_ARN".to_owned()),
+        return if is_set("AWS_ROLE_ARN") {
+            Ok(Some(Service::WebIdentity))
+        } else {
+            Err("AWS_WEB_IDENTITY_TOKEN_FILE is set without AWS_ROLE_ARN".to_owned())
         };
     }
     let is_container = is_set("AWS_CONTAINER_CREDENTIALS_FULL_URI")
@@ -184,9 +185,10 @@ impl ProfileFile {
 
     fn unreadable(&self, error: &std::io::Error) -> String {
         let path = self.path.display().to_string();
-        match path.to_ascii_lowercase().contains("aws_secret_access_key") {
-            true => "the content of a credentials file was given in place of its path".to_owned(),
-            false => format!("cannot read {path}: {error}"),
+        if path.to_ascii_lowercase().contains("aws_secret_access_key") {
+            "the content of a credentials file was given in place of its path".to_owned()
+        } else {
+            format!("cannot read {path}: {error}")
         }
     }
 

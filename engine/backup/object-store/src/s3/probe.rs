@@ -20,9 +20,10 @@ pub(crate) struct Rules {
 impl Rules {
     /// A version in the form that `If-Match` needs.
     pub(crate) fn condition(self, version: &Version) -> Version {
-        match self.needs_unquoted_etags {
-            true => Version(version.0.trim_matches('"').to_owned()),
-            false => version.clone(),
+        if self.needs_unquoted_etags {
+            Version(version.0.trim_matches('"').to_owned())
+        } else {
+            version.clone()
         }
     }
 }

@@ -147,9 +147,10 @@ fn read_bundle(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
         PemItem::Certificate(certificate) => Some(certificate),
         _ => None,
     }));
-    match certificates.is_empty() {
-        true => Err("it has no certificate in PEM format (-----BEGIN CERTIFICATE-----)".into()),
-        false => Ok(certificates),
+    if certificates.is_empty() {
+        Err("it has no certificate in PEM format (-----BEGIN CERTIFICATE-----)".into())
+    } else {
+        Ok(certificates)
     }
 }
 

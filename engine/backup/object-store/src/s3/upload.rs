@@ -84,9 +84,10 @@ impl<'a> Write<'a> {
         let request = self.with_metadata(Request::new(Method::Put, self.key));
         let request = request.header(name, value).payload(payload);
         let reply = self.client.send(&request)?;
-        let version = match reply.is_success() {
-            true => Some(self.client.version(&request, &reply)?),
-            false => self.resolve_rejection(&request, &reply)?,
+        let version = if reply.is_success() {
+            Some(self.client.version(&request, &reply)?)
+        } else {
+            self.resolve_rejection(&request, &reply)?
         };
         if version.is_some() {
             self.client.activity.count_upload(payload.bytes());

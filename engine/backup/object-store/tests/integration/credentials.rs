@@ -27,9 +27,12 @@ fn is_signed_by(request: &Request, key: &str) -> bool {
 
 /// A store that accepts only these temporary credentials.
 fn accepting(key: &'static str) -> Mock {
-    Mock::start(move |request| match is_signed_by(request, key) {
-        true => ok(""),
-        false => error("400 Bad Request", "ExpiredToken"),
+    Mock::start(move |request| {
+        if is_signed_by(request, key) {
+            ok("")
+        } else {
+            error("400 Bad Request", "ExpiredToken")
+        }
     })
 }
 
@@ -111,9 +114,12 @@ fn credentials_are_renewed_before_they_expire_and_outlast_a_failed_renewal() {
     ]
     .into_iter();
     let agent = Mock::start(move |_| responses.next().unwrap());
-    let server = Mock::start(|request| match request.line.contains("Date=20000101T") {
-        true => ok(""),
-        false => error("403 Forbidden\r\nDate: Sat, 01 Jan 2000 00:00:00 GMT", ""),
+    let server = Mock::start(|request| {
+        if request.line.contains("Date=20000101T") {
+            ok("")
+        } else {
+            error("403 Forbidden\r\nDate: Sat, 01 Jan 2000 00:00:00 GMT", "")
+        }
     });
     let variables = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*agent.url)];
     let store = open_with_variables(&server.location(), &variables).unwrap();

@@ -62,9 +62,10 @@ fn probes_do_not_accumulate_if_they_cannot_be_deleted() {
         let (mut bucket, mut has_object) = (bucket(|sent, etag| sent == etag), false);
         let server = Mock::start(move |request| {
             has_object |= request.line.starts_with("PUT");
-            match request.line.starts_with("DELETE") && (has_object || !is_locked) {
-                true => error("403 Forbidden", "AccessDenied"),
-                false => bucket(request),
+            if request.line.starts_with("DELETE") && (has_object || !is_locked) {
+                error("403 Forbidden", "AccessDenied")
+            } else {
+                bucket(request)
             }
         });
         let store = server.store();
@@ -115,9 +116,12 @@ fn signatures_follow_the_clock_of_the_store() {
             "RequestTimeTooSkewed",
         ),
     ] {
-        let server = Mock::start(move |it| match it.line.contains(&format!("Date={day}T")) {
-            true => ok(""),
-            false => error(&format!("403 Forbidden\r\nDate: {date}"), code),
+        let server = Mock::start(move |it| {
+            if it.line.contains(&format!("Date={day}T")) {
+                ok("")
+            } else {
+                error(&format!("403 Forbidden\r\nDate: {date}"), code)
+            }
         });
         let store = server.store();
         store.swap("a", None, b"1").unwrap();

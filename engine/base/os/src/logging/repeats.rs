@@ -43,9 +43,10 @@ impl<Key: Hash + Eq> RepeatLimit<Key> {
             lines: 0,
         };
         let period = self.periods.entry(key).or_insert_with(new);
-        let omitted = match is_current(period) {
-            true => 0,
-            false => (std::mem::replace(period, new()).lines).saturating_sub(self.lines_max),
+        let omitted = if is_current(period) {
+            0
+        } else {
+            (std::mem::replace(period, new()).lines).saturating_sub(self.lines_max)
         };
         period.lines += 1;
         (period.lines <= self.lines_max).then_some(omitted)

@@ -16,9 +16,10 @@ const PEM_TEXT: &str = "(PEM text)";
 /// Errors and debug output quote paths, so a path must not hold the content of a key file.
 pub(super) fn without_pem_text(path: PathBuf) -> PathBuf {
     let text = path.to_string_lossy().to_ascii_uppercase();
-    match text.contains("-----BEGIN") {
-        true => PEM_TEXT.into(),
-        false => path,
+    if text.contains("-----BEGIN") {
+        PEM_TEXT.into()
+    } else {
+        path
     }
 }
 
@@ -47,9 +48,12 @@ pub fn normalise_pem(text: &str) -> String {
     let text = text.replace("----------", "-----\n-----");
     let lines = text.split(['\r', '\n']).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty());
-    let lines = lines.map(|line| match line.starts_with("-----") {
-        true => line.to_ascii_uppercase() + "\n",
-        false => line.to_owned() + "\n",
+    let lines = lines.map(|line| {
+        if line.starts_with("-----") {
+            line.to_ascii_uppercase() + "\n"
+        } else {
+            line.to_owned() + "\n"
+        }
     });
     lines.collect()
 }
@@ -75,9 +79,10 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read_pem(path)?;
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        let cause = match text.contains("ENCRYPTED") {
-            true => "it has a passphrase: remove that with `openssl pkey`",
-            false => cause(&error),
+        let cause = if text.contains("ENCRYPTED") {
+            "it has a passphrase: remove that with `openssl pkey`"
+        } else {
+            cause(&error)
         };
         let reason = format!("cannot read an unencrypted PEM private key from it: {cause}");
         file_error(path, reason)

@@ -59,9 +59,10 @@ impl TlsState {
 
     /// The subject of the peer's certificate, once the handshake is complete.
     pub fn subject(&self) -> Option<Subject> {
-        match self.connection.is_handshaking() {
-            true => None,
-            false => Subject::of(self.connection.peer_certificates()?.first()?),
+        if self.connection.is_handshaking() {
+            None
+        } else {
+            Subject::of(self.connection.peer_certificates()?.first()?)
         }
     }
 

@@ -43,9 +43,10 @@ impl Verifier {
         let servers =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-        let clients = match requires_client_certificate {
-            true => clients,
-            false => clients.allow_unauthenticated(),
+        let clients = if requires_client_certificate {
+            clients
+        } else {
+            clients.allow_unauthenticated()
         };
         Ok(Self {
             trusted,

@@ -120,9 +120,10 @@ mod tests {
             let now = start + Duration::from_millis(ms);
             if cache.get("a:1", now).is_none() {
                 assert!(ms == 0 || cache.get("a:1", now).is_some(), "one at a time");
-                let resolved = match ms < 7_000 {
-                    true => Err("unknown".to_owned()),
-                    false => Ok(Vec::new()),
+                let resolved = if ms < 7_000 {
+                    Err("unknown".to_owned())
+                } else {
+                    Ok(Vec::new())
                 };
                 cache.insert("a:1", resolved, now);
                 lookups_ms.push(ms);

@@ -315,9 +315,10 @@ pub async fn write_at(
 pub async fn read_at(file: BorrowedFd<'_>, bytes: usize, offset: u64) -> io::Result<Rc<DmaBuffer>> {
     let buffer = allocate(bytes);
     let (read, buffer) = current().ring.read(file, buffer, offset);
-    match read.ended().await? == bytes {
-        true => Ok(buffer),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    if read.ended().await? == bytes {
+        Ok(buffer)
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }
 
@@ -356,9 +357,10 @@ impl Executor {
             if main.is_finished() {
                 return block_on(main);
             }
-            match self.has_ready() {
-                true => self.ring.poll(),
-                false => self.sleep(),
+            if self.has_ready() {
+                self.ring.poll();
+            } else {
+                self.sleep();
             }
         }
     }
@@ -370,9 +372,10 @@ impl Executor {
     fn take(&self, task: Runnable) {
         // A task that has used up its budget queues behind all others, even if it is urgent.
         let comes_first = *task.metadata() && self.budget_left.get() > 0;
-        match comes_first {
-            true => self.urgent.borrow_mut().push_back(task),
-            false => self.ready.borrow_mut().push_back(task),
+        if comes_first {
+            self.urgent.borrow_mut().push_back(task);
+        } else {
+            self.ready.borrow_mut().push_back(task);
         }
     }
 
@@ -414,9 +417,10 @@ impl Executor {
 
     /// Waits for the next event.
     fn sleep(&self) {
-        let spin = match self.expects_replies.get() {
-            true => self.spin.for_replies,
-            false => self.spin.always,
+        let spin = if self.expects_replies.get() {
+            self.spin.for_replies
+        } else {
+            self.spin.always
         };
         // The kernel completes a durable write on this core, and a spinning thread would delay that
         // by milliseconds.

@@ -37,9 +37,10 @@ pub(crate) fn unless_disabled<Ring>(ring: Ring) -> io::Result<Ring> {
 pub(crate) fn report_io_uring_failure(error: &io::Error) {
     IO_URING_PROBLEM.get_or_init(|| {
         let problem = explain(error, getrlimit(Resource::Memlock).current);
-        match cfg!(io_uring) {
-            true => warn!("{problem}"),
-            false => info!("{problem}"),
+        if cfg!(io_uring) {
+            warn!("{problem}");
+        } else {
+            info!("{problem}");
         }
         problem
     });

@@ -313,9 +313,10 @@ impl SavedWrites {
         table.keys.horizon = old.keys.horizon.min(last);
         table.writers.horizon = last;
         for (ordinal, (&(index, _), &owner)) in (0..).zip(&old.keys.by_age) {
-            let progress = match index <= last {
-                true => &old.keys.records[&owner].progress[..],
-                false => &[],
+            let progress = if index <= last {
+                &old.keys.records[&owner].progress[..]
+            } else {
+                &[]
             };
             let id = WriteId { owner, sequence: 0 };
             table.keys.insert(id, (index.min(last), ordinal), progress);

@@ -76,9 +76,10 @@ impl FollowerReads {
     /// Whether reads wait for a request that should be sent now.
     pub(crate) fn needs_read_index(&self) -> bool {
         let mut stages = self.waiting.iter().map(|read| read.stage);
-        match stages.clone().any(|at| matches!(at, Stage::Requested(_))) {
-            true => self.is_request_slow,
-            false => stages.any(|stage| stage == Stage::Arrived),
+        if stages.clone().any(|at| matches!(at, Stage::Requested(_))) {
+            self.is_request_slow
+        } else {
+            stages.any(|stage| stage == Stage::Arrived)
         }
     }
 

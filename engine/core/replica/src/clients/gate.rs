@@ -151,10 +151,11 @@ fn rejection_reply(
     if !has_written && !retries.is_resumed(request) {
         return Err(error);
     }
-    match error.is_interrupt() && retries.id_of(request).is_some() {
+    if error.is_interrupt() && retries.id_of(request).is_some() {
         // A retry would resume a request that was cancelled or has timed out.
-        true => Ok(Reply::Expired),
-        false => Err(Error::OutcomeUnknown),
+        Ok(Reply::Expired)
+    } else {
+        Err(Error::OutcomeUnknown)
     }
 }
 
@@ -257,9 +258,10 @@ impl Clients {
             // The commit of the request's own entry confirms leadership too.
             needs_confirmation: needs_confirmation && !has_written && !is_empty,
         };
-        match seen.ahead.is_empty() {
-            true => self.hold_seen(context, catalogue, speculation, seen),
-            false => self.gate.ahead.push(seen),
+        if seen.ahead.is_empty() {
+            self.hold_seen(context, catalogue, speculation, seen);
+        } else {
+            self.gate.ahead.push(seen);
         }
     }
 
@@ -354,9 +356,10 @@ impl Clients {
             written.is_in_log |= all.any(|(database, end)| ends.get(database) >= Some(end));
         }
         for seen in std::mem::take(&mut self.gate.by_batch) {
-            match mutation!(AnsweredBeforeCommit) {
-                true => self.release(context, seen.held),
-                false => self.hold_seen(context, catalogue, speculation, seen),
+            if mutation!(AnsweredBeforeCommit) {
+                self.release(context, seen.held);
+            } else {
+                self.hold_seen(context, catalogue, speculation, seen);
             }
         }
     }
@@ -485,9 +488,10 @@ impl Clients {
             None => Some(self.gate.next_round()),
         };
         if let Some(round) = round.filter(|_| needs_round) {
-            let index = match mutation!(UncommittedRead) {
-                true => LogIndex::ZERO,
-                false => index,
+            let index = if mutation!(UncommittedRead) {
+                LogIndex::ZERO
+            } else {
+                index
             };
             let waiting = self.gate.by_round.entry(round).or_default();
             waiting.push((index, held));

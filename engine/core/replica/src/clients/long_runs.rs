@@ -223,9 +223,10 @@ impl Clients {
         let is_exhausted = context.disk_space == DiskSpace::Exhausted;
         let config = &context.config;
         let timeout = (config.snapshot_ticks, StopReason::SnapshotTooOld);
-        let grace = match FULL_GRACE_TICKS < config.snapshot_ticks {
-            true => (FULL_GRACE_TICKS, StopReason::BlocksCheckpoint),
-            false => timeout,
+        let grace = if FULL_GRACE_TICKS < config.snapshot_ticks {
+            (FULL_GRACE_TICKS, StopReason::BlocksCheckpoint)
+        } else {
+            timeout
         };
         let limit_of = |state: &DatabaseState| match state.bytes_held_by_readers() {
             // Nothing is written until the checkpoint is done, so the WAL never reaches its limit.

@@ -308,9 +308,10 @@ impl Clients {
         let Some(attempt) = self.retries.waiting.remove(position) else {
             return;
         };
-        match context.is_flushing {
-            true => self.reject(context, attempt.request, Error::Stopped),
-            false => self.admit(context, admission, writes, attempt, position),
+        if context.is_flushing {
+            self.reject(context, attempt.request, Error::Stopped);
+        } else {
+            self.admit(context, admission, writes, attempt, position);
         }
     }
 

@@ -263,10 +263,11 @@ impl Clients {
         requests.extend(withdraw_runs(context, |_| true));
         requests.extend(self.retries.withdraw(|_| true));
         for request in requests {
-            let error = match cancelled.contains(&request) {
+            let error = if cancelled.contains(&request) {
                 // After `rejection`, the next leader would run it.
-                true => Error::stopped_by_operator(),
-                false => rejection.clone(),
+                Error::stopped_by_operator()
+            } else {
+                rejection.clone()
             };
             self.reject(context, request, error);
         }
@@ -359,9 +360,10 @@ impl Clients {
         let reply = match outcome {
             Outcome::Reply(reply) if ends_database => return Some((databases[0], reply)),
             Outcome::NeedsWriteLock(work) => {
-                match (ended.run.on_worker.as_ref()).is_some_and(|run| run.is_interrupted) {
-                    true => self.reject_waiting(context, request, Error::interrupted()),
-                    false => self.park(context, request, work, None),
+                if (ended.run.on_worker.as_ref()).is_some_and(|run| run.is_interrupted) {
+                    self.reject_waiting(context, request, Error::interrupted());
+                } else {
+                    self.park(context, request, work, None);
                 }
                 None
             }

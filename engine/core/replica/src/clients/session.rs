@@ -329,9 +329,10 @@ impl Session {
     /// `continues`: the whole run was within a transaction that is still open.
     fn update_report(&mut self, state: &ConnectionState, resumes: bool, continues: bool) {
         let Some(counts) = state.counts else { return };
-        match resumes {
-            true => self.attached_by_setup.clone_from(&state.attached),
-            false => (self.attached_by_setup).retain(|id| state.attached.contains(id)),
+        if resumes {
+            self.attached_by_setup.clone_from(&state.attached);
+        } else {
+            (self.attached_by_setup).retain(|id| state.attached.contains(id));
         }
         let has_now =
             state.has_temporary_objects || state.attached.len() > self.attached_by_setup.len();

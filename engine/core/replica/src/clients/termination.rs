@@ -86,9 +86,10 @@ impl Clients {
         let sessions = self.sessions.iter_mut();
         for (id, session) in sessions.filter(|(_, at)| at.databases.contains(&database)) {
             pending.extend(session.waiting.drain(..).map(|at| at.request));
-            session.ending.reason = Some(match session.is_in_doubt() {
-                true => Error::OutcomeUnknown,
-                false => error.clone(),
+            session.ending.reason = Some(if session.is_in_doubt() {
+                Error::OutcomeUnknown
+            } else {
+                error.clone()
             });
             if session.databases.len() > 1 {
                 // It may hold the write locks of its other databases until its run has ended.

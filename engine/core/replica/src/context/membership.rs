@@ -82,9 +82,10 @@ impl Context {
     pub(crate) fn serving_leader(&self) -> Option<ringlite_raft::NodeId> {
         let leader = self.raft.leader()?;
         let is_current = |(term, _)| term == self.raft.status().term;
-        let serves = match leader == self.raft.id() {
-            true => self.serving,
-            false => !self.impaired_leader.is_some_and(is_current),
+        let serves = if leader == self.raft.id() {
+            self.serving
+        } else {
+            !self.impaired_leader.is_some_and(is_current)
         };
         serves.then_some(leader)
     }

@@ -356,9 +356,10 @@ impl Databases {
             if lacks_space {
                 self.checkpoints.round.clear();
             }
-            return match self.write_next(context) {
-                true => Next::Wait,
-                false => self.record(context, inputs),
+            return if self.write_next(context) {
+                Next::Wait
+            } else {
+                self.record(context, inputs)
             };
         }
         self.checkpoints.is_unrecorded = true;
@@ -378,12 +379,13 @@ impl Databases {
     fn is_log_too_long(&mut self, context: &Context, inputs: &CheckpointInputs<'_>) -> bool {
         let current = self.checkpoints.base;
         let log_bytes = context.log_window.bytes_after(current);
-        let gain_bytes_min = match context.disk_space.is_free() {
-            true => context
+        let gain_bytes_min = if context.disk_space.is_free() {
+            context
                 .config
                 .checkpoint_bytes
-                .min(context.log_budget_bytes() / 2),
-            false => 0,
+                .min(context.log_budget_bytes() / 2)
+        } else {
+            0
         };
         // Each restart begins a segment, so a few bytes can hold several of them. A node that
         // restarts without any write adds only the entry of a new term.
@@ -426,10 +428,11 @@ impl Databases {
         }
         let bound = self.checkpoint_bound(context);
         let targets = databases.iter().map(|file| file.target);
-        let owed = match databases.is_empty() {
+        let owed = if databases.is_empty() {
             // No file shows how far the log was applied, which `ringlite recover` needs to know.
-            true => Some(bound),
-            false => targets.filter(|target| *target > bound).max(),
+            Some(bound)
+        } else {
+            targets.filter(|target| *target > bound).max()
         };
         let Some(configuration) = context.raft.configuration_at(base).cloned() else {
             unreachable!("the log does not reach from {base} on");

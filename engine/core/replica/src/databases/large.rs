@@ -186,9 +186,10 @@ impl Large {
         let mut offers: Vec<_> = sending.map(|at| (at.last, at.offer)).collect();
         offers.sort_by_key(|(last, _)| *last);
         for (_, offer) in offers {
-            match has_long_run(offer.session) {
-                true => self.drive_sending(context, speculation, offer),
-                false => self.give_up(offer.database),
+            if has_long_run(offer.session) {
+                self.drive_sending(context, speculation, offer);
+            } else {
+                self.give_up(offer.database);
             }
         }
         if context.takes_proposals() {
@@ -208,9 +209,10 @@ impl Large {
         // effect.
         let is_next = !speculation.batch().changes(database) || mutation!(PiecesOvertake);
         let chunk_bytes = part_bytes / CHUNKS_IN_PART;
-        let (has_place, chunk_bytes) = match context.now < self.throttled_until {
-            true => (speculation.chunks() == 0, chunk_bytes / 2),
-            false => (speculation.takes_chunk(), chunk_bytes),
+        let (has_place, chunk_bytes) = if context.now < self.throttled_until {
+            (speculation.chunks() == 0, chunk_bytes / 2)
+        } else {
+            (speculation.takes_chunk(), chunk_bytes)
         };
         let may_propose = is_next && has_place && context.takes_proposals();
         let Some(sending) = self.sending.get_mut(&database) else {

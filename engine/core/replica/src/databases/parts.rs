@@ -66,9 +66,12 @@ impl Databases {
     /// Whether a database needs the pages of an entry. Its file may have them from before a
     /// restart.
     pub(super) fn lacks(&self, database: DatabaseId, index: LogIndex) -> bool {
-        let is_in_file = |state: &DatabaseState| match mutation!(TargetTakenForApplied) {
-            true => state.file.target >= index,
-            false => state.file.applied >= index,
+        let is_in_file = |state: &DatabaseState| {
+            if mutation!(TargetTakenForApplied) {
+                state.file.target >= index
+            } else {
+                state.file.applied >= index
+            }
         };
         let state = self.catalogue.get(database);
         state.is_some_and(|state| !is_in_file(state)) && !self.ended.contains(&database)

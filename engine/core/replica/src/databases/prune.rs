@@ -65,9 +65,10 @@ impl DatabaseState {
         let examined = retention.horizon.saturating_sub(written);
         let dropped = retention.released_frames.saturating_sub(written);
         let saved = retention.saved_bytes / self.bytes_of(1);
-        let (frames_per_memory, cheap_divisor) = match self.is_patched(config) {
-            true => (PATCHED_FRAMES_PER_MEMORY, PATCHED_CHEAP_DIVISOR),
-            false => (FRAMES_PER_MEMORY, CHEAP_DIVISOR),
+        let (frames_per_memory, cheap_divisor) = if self.is_patched(config) {
+            (PATCHED_FRAMES_PER_MEMORY, PATCHED_CHEAP_DIVISOR)
+        } else {
+            (FRAMES_PER_MEMORY, CHEAP_DIVISOR)
         };
         self.pending_bytes() / frames_per_memory < self.wal_bytes_due(config)
             && examined / 8 < dropped + saved

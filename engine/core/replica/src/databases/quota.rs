@@ -22,9 +22,10 @@ impl Databases {
         {
             self.checkpoints.full_disk_failures = 0;
         }
-        match self.is_quota_used_up() && measured != DiskSpace::Exhausted {
-            true => DiskSpace::Reserve(0),
-            false => measured,
+        if self.is_quota_used_up() && measured != DiskSpace::Exhausted {
+            DiskSpace::Reserve(0)
+        } else {
+            measured
         }
     }
 

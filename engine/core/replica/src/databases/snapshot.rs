@@ -135,9 +135,10 @@ impl Snapshots {
         let target = |id: &DatabaseId| match catalogue.get(*id) {
             Some(state) => {
                 let shared = catalogue.listing.shared_index_of(*id);
-                match mutation!(CopyTakenForItsBeginning) {
-                    true => shared.unwrap_or(state.file.applied),
-                    false => shared.unwrap_or(state.file.target).max(state.repaired_at),
+                if mutation!(CopyTakenForItsBeginning) {
+                    shared.unwrap_or(state.file.applied)
+                } else {
+                    shared.unwrap_or(state.file.target).max(state.repaired_at)
                 }
             }
             // Its copy must stay invisible until the entry that drops it is applied.

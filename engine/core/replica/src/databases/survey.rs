@@ -337,9 +337,10 @@ impl Surveys {
             let lacks_copies = !self.is_first_leader && pause_ticks >= DISPUTE_PAUSE_TICKS_MAX;
             let has_differed = before.is_some_and(|it| it.has_differing_copies);
             let has_differing_copies = poll.differs(context) || has_differed || lacks_copies;
-            let pause_ticks = pause_ticks.min(match has_differing_copies {
-                true => DISPUTE_PAUSE_TICKS_MAX,
-                false => PAUSE_TICKS_MAX,
+            let pause_ticks = pause_ticks.min(if has_differing_copies {
+                DISPUTE_PAUSE_TICKS_MAX
+            } else {
+                PAUSE_TICKS_MAX
             });
             let undecided = Undecided {
                 retry_at: context.now + pause_ticks,

@@ -35,9 +35,10 @@ impl Databases {
     /// The entry up to which the log may be compacted although a member lacks it.
     pub(super) fn end_of_retention(&self, context: &Context) -> LogIndex {
         let mut states = self.catalogue.active();
-        match states.any(|(_, it)| it.file.has_unverified_pages) && !mutation!(PatchesCompacted) {
-            true => context.log_window.start_if_held(),
-            false => context.log_window.start(),
+        if states.any(|(_, it)| it.file.has_unverified_pages) && !mutation!(PatchesCompacted) {
+            context.log_window.start_if_held()
+        } else {
+            context.log_window.start()
         }
     }
 }

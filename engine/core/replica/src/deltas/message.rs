@@ -105,9 +105,10 @@ impl DeltaAppend {
             let kind = EntryKind::from_byte(kind & !IS_DELTA).ok_or(DeltaError::Malformed)?;
             let (term, bytes) = (Term(take_number(from)?), take_number(from)?);
             let payload = body.slice_ref(take_bytes(from, bytes)?);
-            expanded_bytes += match is_delta {
-                true => payload_bytes(&payload)?,
-                false => bytes,
+            expanded_bytes += if is_delta {
+                payload_bytes(&payload)?
+            } else {
+                bytes
             };
             require(bytes <= PAYLOAD_BYTES_MAX && expanded_bytes <= FRAME_BODY_BYTES_MAX)?;
             require(index < LogIndex::MAX)?;

@@ -231,9 +231,10 @@ impl Deltas {
         {
             (entry.payload, *is_delta) = (payload, false);
         }
-        match bases.is_link_faster {
-            true => self.request_whole_pages(context, PAUSE_ENTRIES_MAX, false),
-            false => receiving.pause_entries -= receiving.pause_entries.div_ceil(16),
+        if bases.is_link_faster {
+            self.request_whole_pages(context, PAUSE_ENTRIES_MAX, false);
+        } else {
+            receiving.pause_entries -= receiving.pause_entries.div_ceil(16);
         }
     }
 

@@ -143,9 +143,10 @@ impl Deltas {
                 (entry.payload, *is_delta) = (delta.clone(), true);
             }
         }
-        match append.entries.iter().any(|(_, is_delta)| *is_delta) {
-            true => DeltaMessage::Append(append).encode(term),
-            false => append.take_plain(),
+        if append.entries.iter().any(|(_, is_delta)| *is_delta) {
+            DeltaMessage::Append(append).encode(term)
+        } else {
+            append.take_plain()
         }
     }
 

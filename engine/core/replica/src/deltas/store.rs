@@ -40,9 +40,10 @@ impl Store {
             .deltas
             .partition_point(|(id, _)| id.index < entry.index);
         let (id, delta) = self.deltas.get(place)?;
-        let is_of_entry = match mutation!(DeltaOfAnotherTerm) {
-            true => id.index == entry.index,
-            false => *id == entry,
+        let is_of_entry = if mutation!(DeltaOfAnotherTerm) {
+            id.index == entry.index
+        } else {
+            *id == entry
         };
         is_of_entry.then_some(delta)
     }

@@ -32,15 +32,12 @@ struct WriteLimit {
 impl WriteLimit {
     fn reason(&self) -> String {
         let nodes = self.full.iter().map(|id| format!("node {}", id.0));
-        let consequence = match self.rejects_all {
-            true => {
-                "writes are rejected until it has free space again: delete other files, or drop a \
+        let consequence = if self.rejects_all {
+            "writes are rejected until it has free space again: delete other files, or drop a \
                  database, which on btrfs and XFS may itself wait for space"
-            }
-            false => {
-                "no database can grow until it has free space again, but deleting rows or \
+        } else {
+            "no database can grow until it has free space again, but deleting rows or \
                       dropping tables makes space within a database"
-            }
         };
         let nodes = Vec::from_iter(nodes).join(" and ");
         format!("the disk is nearly full on {nodes}: {consequence}")

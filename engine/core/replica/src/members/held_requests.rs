@@ -45,9 +45,10 @@ impl Members {
 
     /// Takes the next held request, if it can resume.
     pub(crate) fn release_request(&mut self) -> Option<HeldRequest> {
-        match self.can_release_request() {
-            true => self.held.0.pop_front(),
-            false => None,
+        if self.can_release_request() {
+            self.held.0.pop_front()
+        } else {
+            None
         }
     }
 }

@@ -82,16 +82,18 @@ impl Members {
         } else if context.is_flushing || self.transfer.is_transferring_leadership() {
             return;
         } else {
-            let absent = match mutation!(AbsentMembersUnderstand) {
-                true => own,
-                false => reached,
+            let absent = if mutation!(AbsentMembersUnderstand) {
+                own
+            } else {
+                reached
             };
             let common = self.levels.common_format_level(context, absent);
             // The first shard's level decides whether an older version can still join, so the other
             // shards wait for it.
-            match context.config.shard.is_first() {
-                true => common,
-                false => common.min(self.following.guided_format_level()),
+            if context.config.shard.is_first() {
+                common
+            } else {
+                common.min(self.following.guided_format_level())
             }
         };
         if to > reached {

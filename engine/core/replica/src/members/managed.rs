@@ -14,9 +14,10 @@ use crate::context::Context;
 /// The position in the order of addition for a new member; 0 unless the cluster is managed.
 pub(super) fn next_position(context: &Context) -> u64 {
     let positions = context.members().into_iter().map(|it| it.position);
-    match context.is_managed() {
-        true => positions.max().unwrap_or(0) + 1,
-        false => 0,
+    if context.is_managed() {
+        positions.max().unwrap_or(0) + 1
+    } else {
+        0
     }
 }
 

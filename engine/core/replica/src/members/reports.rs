@@ -161,9 +161,10 @@ impl Reports {
         };
         let has_content = report != MemberReport::default();
         if std::mem::replace(&mut self.has_reported, has_content) || has_content {
-            let receivers = match leader == id {
-                true => Vec::from_iter(context.raft.peers().map(|peer| peer.id)),
-                false => vec![leader],
+            let receivers = if leader == id {
+                Vec::from_iter(context.raft.peers().map(|peer| peer.id))
+            } else {
+                vec![leader]
             };
             for to in receivers {
                 send(context, to, report.encode());

@@ -168,9 +168,10 @@ impl Members {
             }
         }
         let to = self.successor(context)?;
-        Some(match guidance.leader_has_priority {
-            true => WantedTransfer::AfterTransactions(to),
-            false => WantedTransfer::Now(Some(to)),
+        Some(if guidance.leader_has_priority {
+            WantedTransfer::AfterTransactions(to)
+        } else {
+            WantedTransfer::Now(Some(to))
         })
     }
 

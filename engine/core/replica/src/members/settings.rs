@@ -33,9 +33,10 @@ impl Settings {
         if context.format_level() < FormatLevel::SETTINGS {
             return context.config.options.or(Self::inferred_settings(context));
         }
-        match self.has_unrecorded_options(context) {
-            true => context.config.options.or(context.stored_settings()),
-            false => context.stored_settings(),
+        if self.has_unrecorded_options(context) {
+            context.config.options.or(context.stored_settings())
+        } else {
+            context.stored_settings()
         }
     }
 
@@ -63,9 +64,10 @@ impl Settings {
 
     /// The settings to store in the entry that raises the format level.
     pub(super) fn settings_to_store(&self, context: &Context) -> Bytes {
-        match context.config.shard.is_first() {
-            true => self.settings(context).encode(),
-            false => Bytes::new(),
+        if context.config.shard.is_first() {
+            self.settings(context).encode()
+        } else {
+            Bytes::new()
         }
     }
 

@@ -38,9 +38,10 @@ impl DiskLag {
         self.commits.push_back(context.raft.commit());
         let is_full = self.commits.len() > LAG_TICKS;
         let earlier = is_full.then(|| self.commits.pop_front()).flatten();
-        self.lagging_ticks = match earlier > Some(context.raft.durable()) {
-            true => SLOW_TICKS.min(self.lagging_ticks + 1),
-            false => self.lagging_ticks.saturating_sub(1),
+        self.lagging_ticks = if earlier > Some(context.raft.durable()) {
+            SLOW_TICKS.min(self.lagging_ticks + 1)
+        } else {
+            self.lagging_ticks.saturating_sub(1)
         };
         let is_slow = self.lagging_ticks == SLOW_TICKS || self.is_slow && self.lagging_ticks > 0;
         self.episodes += u64::from(is_slow && !self.is_slow);

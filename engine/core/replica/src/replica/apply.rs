@@ -65,9 +65,10 @@ impl Replica {
             return;
         }
         self.databases.watch_full_disk(&self.context);
-        let mut bytes_left = match self.databases.is_apply_throttled(&self.context) {
-            true => 0,
-            false => self.context.config.part_bytes,
+        let mut bytes_left = if self.databases.is_apply_throttled(&self.context) {
+            0
+        } else {
+            self.context.config.part_bytes
         };
         while self.context.applied < up_to && !self.context.waits_for_space() {
             if bytes_left == 0 {

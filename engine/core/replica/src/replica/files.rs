@@ -66,9 +66,10 @@ impl Replica {
     }
 
     pub(super) fn snapshot_does_not_fit(&mut self, to: NodeId, id: SnapshotId) {
-        match self.may_overwrite(to) {
-            true => self.databases.snapshots.overwrite(to, id),
-            false => (self.databases.snapshots).snapshot_sent(&mut self.context, to, id, false),
+        if self.may_overwrite(to) {
+            self.databases.snapshots.overwrite(to, id);
+        } else {
+            (self.databases.snapshots).snapshot_sent(&mut self.context, to, id, false);
         }
     }
 

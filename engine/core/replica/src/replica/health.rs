@@ -66,16 +66,18 @@ impl Replica {
         self.databases.watch_full_disk(&self.context);
         let is_blocked = !space.is_free() || self.context.waits_for_space();
         let is_exhausted = is_blocked && self.databases.is_memory_exhausted(&self.context);
-        self.context.disk_measured(match is_exhausted {
-            true => DiskSpace::Exhausted,
-            false => space,
+        self.context.disk_measured(if is_exhausted {
+            DiskSpace::Exhausted
+        } else {
+            space
         });
     }
 
     pub(super) fn space_for_databases_measured(&mut self, count: u64) {
-        self.set_space_for_databases(match self.databases.is_quota_used_up() {
-            true => 0,
-            false => count,
+        self.set_space_for_databases(if self.databases.is_quota_used_up() {
+            0
+        } else {
+            count
         });
     }
 
@@ -111,9 +113,10 @@ fn own_impairment(context: &Context, catalogue: &Catalogue) -> Option<Impairment
         Some(Impairment::CorruptLog)
     } else {
         let first = catalogue.wrong_files().next();
-        match first.is_some_and(|file| file.commit_point.is_none()) {
-            true => Some(Impairment::MissingFile),
-            false => catalogue.has_wrong_file().then_some(Impairment::WrongFile),
+        if first.is_some_and(|file| file.commit_point.is_none()) {
+            Some(Impairment::MissingFile)
+        } else {
+            catalogue.has_wrong_file().then_some(Impairment::WrongFile)
         }
     }
 }

@@ -382,9 +382,10 @@ impl Replica {
         self.databases.catalogue.deactivate_quiet(&self.context);
         self.drive_transfer();
         self.drive_members();
-        match self.context.config.shard.is_first() {
-            true => self.members.keep_roles(&mut self.context),
-            false => self.follow_first_shard(),
+        if self.context.config.shard.is_first() {
+            self.members.keep_roles(&mut self.context);
+        } else {
+            self.follow_first_shard();
         }
         self.members.raise_format_level(&mut self.context);
     }

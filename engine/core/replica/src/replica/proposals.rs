@@ -95,9 +95,10 @@ impl Replica {
             has_deltas: self.deltas.has_slow_link(&self.context),
         };
         let logged = |database| self.databases.catalogue.logged_digest(database);
-        let mut sealed = match allows_chunks {
-            true => self.speculation.seal_next(limits, &logged),
-            false => self.speculation.seal_all(part_bytes, &logged),
+        let mut sealed = if allows_chunks {
+            self.speculation.seal_next(limits, &logged)
+        } else {
+            self.speculation.seal_all(part_bytes, &logged)
         };
         let mut parts = std::mem::take(&mut sealed.parts);
         let Some((kind, payload)) = parts.pop() else {

@@ -80,9 +80,10 @@ impl Replica {
     /// For how many more ticks no other node can commit anything: `u64::MAX` without a limit, 0 if
     /// a quorum has to confirm that.
     pub fn leads_alone_for(&self) -> u64 {
-        match self.context.serving {
-            true => self.context.raft.leads_alone_for(),
-            false => 0,
+        if self.context.serving {
+            self.context.raft.leads_alone_for()
+        } else {
+            0
         }
     }
 

@@ -139,12 +139,13 @@ impl Replica {
     }
 
     fn checked(&mut self, database: DatabaseId, is_right: bool, is_vouched_for: bool) {
-        let status = match is_right {
-            true => FileStatus::Right,
-            false => FileStatus::Wrong {
+        let status = if is_right {
+            FileStatus::Right
+        } else {
+            FileStatus::Wrong {
                 is_vouched_for,
                 checked_at: self.context.applied,
-            },
+            }
         };
         self.databases
             .set_checked(database, status, self.context.applied);
@@ -267,16 +268,17 @@ fn refusal(file: &WrongFile) -> String {
              load its backup with `ringlite restore`"
         ),
         Some(_) => {
-            let remedy = match file.has_pending_changes {
-                true => format!(
+            let remedy = if file.has_pending_changes {
+                format!(
                     "If only the checksums are wrong, remove {name}.sum; this error returns if \
                      {name} itself is wrong"
-                ),
-                false => format!(
+                )
+            } else {
+                format!(
                     "If {name} is in WAL mode, has pages of {} bytes and passes integrity_check, \
                      and you accept the loss of the changes that it lacks, remove {name}.sum",
                     file.page_size.bytes()
-                ),
+                )
             };
             format!(
                 "the files of database {name:?} do not match this node's log, so they are \

@@ -98,9 +98,10 @@ pub(crate) fn run(args: DemoArgs) -> Result<(), DemoError> {
     let cluster = Arc::new(Mutex::new(cluster));
     let left_behind = (!args.keep).then(|| directory.path().to_owned());
     end_on_interrupt(Arc::clone(&cluster), left_behind).map_err(failed)?;
-    let result = match args.stay {
-        true => stay::run(&cluster),
-        false => show(&cluster, directory.path()),
+    let result = if args.stay {
+        stay::run(&cluster)
+    } else {
+        show(&cluster, directory.path())
     };
     let mut cluster = lock(&cluster);
     let died = cluster.dead_node();

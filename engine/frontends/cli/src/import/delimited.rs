@@ -147,9 +147,10 @@ impl<'a> Delimited<'a> {
                 "likewise in {more} more columns; --text keeps all values unchanged"
             ));
         }
-        match doubts.is_empty() {
-            true => Ok(()),
-            false => Err(ImportError::File(doubts.join("\n"))),
+        if doubts.is_empty() {
+            Ok(())
+        } else {
+            Err(ImportError::File(doubts.join("\n")))
         }
     }
 
@@ -168,13 +169,14 @@ impl<'a> Delimited<'a> {
             .clone()
             .all(|(reading, cell)| cell.is_empty() || reading.value(cell).is_some())
             && typed.any(|(_, cell)| !cell.is_empty() && !is_year(cell));
-        match fits && target.is_new() && !self.options.has_layout() {
-            true => Err(ImportError::File(format!(
+        if fits && target.is_new() && !self.options.has_layout() {
+            Err(ImportError::File(format!(
                 "line {} ({}) looks like data, not column names: pass --no-header or --header",
                 first.line,
                 first.shown()
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

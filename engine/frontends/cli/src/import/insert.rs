@@ -84,9 +84,12 @@ pub(super) fn all(
             writer.session.execute(&creation(&target.name, &columns))?;
         }
         let mut count = 0;
-        let counts = |sent: u64, inserted: u64| match target.is_view {
-            true => (sent, 0),
-            false => (inserted, sent.saturating_sub(inserted)),
+        let counts = |sent: u64, inserted: u64| {
+            if target.is_view {
+                (sent, 0)
+            } else {
+                (inserted, sent.saturating_sub(inserted))
+            }
         };
         rows.each(source, &mut |line, row| {
             if line <= options.after {
@@ -145,9 +148,10 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn begin(&mut self) -> Result<()> {
-        self.session.execute(&match self.is_nested {
-            true => format!("SAVEPOINT {SAVEPOINT}"),
-            false => "BEGIN IMMEDIATE".to_owned(),
+        self.session.execute(&if self.is_nested {
+            format!("SAVEPOINT {SAVEPOINT}")
+        } else {
+            "BEGIN IMMEDIATE".to_owned()
         })?;
         if self.defers_keys {
             self.session.execute("PRAGMA defer_foreign_keys = ON")?;
@@ -158,9 +162,10 @@ impl Writer<'_> {
     fn commit(&mut self) -> Result<()> {
         self.send()?;
         self.session.stop.check()?;
-        match self.is_nested {
-            true => self.session.execute(&format!("RELEASE {SAVEPOINT}"))?,
-            false => self.session.execute("COMMIT")?,
+        if self.is_nested {
+            self.session.execute(&format!("RELEASE {SAVEPOINT}"))?;
+        } else {
+            self.session.execute("COMMIT")?;
         }
         Ok(())
     }
@@ -183,9 +188,10 @@ impl Writer<'_> {
         self.bytes += row.iter().map(bytes).sum::<usize>();
         self.values.append(row);
         self.lines.push(line);
-        match self.values.len() >= VALUES || self.bytes >= BYTES {
-            true => self.send(),
-            false => Ok(()),
+        if self.values.len() >= VALUES || self.bytes >= BYTES {
+            self.send()
+        } else {
+            Ok(())
         }
     }
 

@@ -64,18 +64,20 @@ impl Layout {
             return Err(ImportError::File("it is empty".into()));
         };
         let records = &records[top..];
-        let start = match options.has_layout() {
-            true => 0,
-            false => start_of_table(records, target)?,
+        let start = if options.has_layout() {
+            0
+        } else {
+            start_of_table(records, target)?
         };
         let first = records[start].clone();
         let rows = records[start..].iter().filter(|record| !record.is_empty());
         Ok(Self {
             dialect,
             skipped: first.line - 1,
-            has_header: match options.has_layout() {
-                true => options.header,
-                false => is_header(&first, target)?,
+            has_header: if options.has_layout() {
+                options.header
+            } else {
+                is_header(&first, target)?
             },
             last_title: (start > 0).then(|| first.line - 1),
             quotes_all: rows.flat_map(Record::fields).all(|field| field.is_quoted),
@@ -204,9 +206,12 @@ fn start_of_table(records: &[Record], target: &Target) -> Result<usize> {
     if let Some(start) = set_apart.filter(|start| top[..*start].iter().all(is_title)) {
         return Ok(start);
     }
-    let could_begin = |record: &&Record| match target.is_new() {
-        true => !is_title(record),
-        false => names_columns(record, target),
+    let could_begin = |record: &&Record| {
+        if target.is_new() {
+            !is_title(record)
+        } else {
+            names_columns(record, target)
+        }
     };
     // Two cells are a title as `Exported,today`, or the header of a table with a remark beside it.
     let unsure = set_apart
@@ -237,14 +242,15 @@ fn is_header(first: &Record, target: &Target) -> Result<bool> {
     if target.is_new() || names_columns(first, target) {
         return Ok(true);
     }
-    match first.cells().any(|cell| target.column(cell).is_some()) {
-        true => Err(ImportError::File(format!(
+    if first.cells().any(|cell| target.column(cell).is_some()) {
+        Err(ImportError::File(format!(
             "line {line} ({}) has some of the table's column names. If it is a header, pass \
              --header to match by name or --skip {line} to match by position; if it is data, pass \
              --no-header",
             first.shown(),
             line = first.line,
-        ))),
-        false => Ok(false),
+        )))
+    } else {
+        Ok(false)
     }
 }

@@ -217,12 +217,13 @@ fn import(
         let count = super::rows(committed.rows);
         let column = |(name, kind): (String, &str)| format!("{name} {kind}").trim().to_owned();
         let columns: Vec<_> = rows.columns().into_iter().map(column).collect();
-        Ok(match target.is_new() {
-            true => format!(
+        Ok(if target.is_new() {
+            format!(
                 "{count} imported into the new table {table} ({})",
                 columns.join(", ")
-            ),
-            false => format!("{count} imported into {table}"),
+            )
+        } else {
+            format!("{count} imported into {table}")
         })
     };
     all().map_err(|error| ImportError::Ended {
@@ -235,9 +236,10 @@ fn import(
 /// The first reading.
 fn read<'a>(source: &Source, options: &'a Options, target: &Target) -> Result<Box<dyn Rows + 'a>> {
     source.begin("reading");
-    let rows: Box<dyn Rows> = match json_lines::is_json(source, options)? {
-        true => Box::new(json_lines::JsonLines::read(source, options, target)?),
-        false => Box::new(delimited::Delimited::read(source, options, target)?),
+    let rows: Box<dyn Rows> = if json_lines::is_json(source, options)? {
+        Box::new(json_lines::JsonLines::read(source, options, target)?)
+    } else {
+        Box::new(delimited::Delimited::read(source, options, target)?)
     };
     check_column_count(rows.columns().len())?;
     Ok(rows)

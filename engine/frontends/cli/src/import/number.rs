@@ -148,9 +148,10 @@ fn narrow(cell: &str) -> Cow<'_, str> {
         '\u{ff01}'..='\u{ff5e}' => char::from((u32::from(c) - 0xfee0) as u8),
         _ => c,
     };
-    match cell.is_ascii() {
-        true => cell.into(),
-        false => cell.chars().map(narrow).collect::<String>().into(),
+    if cell.is_ascii() {
+        cell.into()
+    } else {
+        cell.chars().map(narrow).collect::<String>().into()
     }
 }
 

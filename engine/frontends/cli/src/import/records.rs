@@ -80,9 +80,12 @@ impl Record {
     /// Whether it has nothing but separators. `""` alone is a row of one column.
     pub(super) fn is_empty(&self) -> bool {
         !matches!(self.fields.as_slice(), [(_, true)])
-            && self.fields().all(|field| match field.is_quoted {
-                true => field.text.is_empty(),
-                false => field.text.trim().is_empty(),
+            && self.fields().all(|field| {
+                if field.is_quoted {
+                    field.text.is_empty()
+                } else {
+                    field.text.trim().is_empty()
+                }
             })
     }
 

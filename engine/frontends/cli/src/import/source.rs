@@ -86,9 +86,10 @@ impl Source {
     }
 
     pub(super) fn check_is_unchanged(&self) -> Result<()> {
-        match state_of(&self.file)? == self.state {
-            true => Ok(()),
-            false => Err(changed()),
+        if state_of(&self.file)? == self.state {
+            Ok(())
+        } else {
+            Err(changed())
         }
     }
 }

@@ -299,9 +299,10 @@ impl<'a> Survey<'a> {
             self.other_than_booleans.add(line, cell);
         }
         let with_point = number::read(cell, Mark::Point);
-        let with_comma = match cell.is_ascii() && !cell.contains(['.', ',']) {
-            true => with_point.clone(),
-            false => number::read(cell, Mark::Comma),
+        let with_comma = if cell.is_ascii() && !cell.contains(['.', ',']) {
+            with_point.clone()
+        } else {
+            number::read(cell, Mark::Comma)
         };
         let numbers = [with_point, with_comma];
         for (seen, number) in self.numbers.iter_mut().zip(&numbers) {

@@ -116,9 +116,10 @@ pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Next, CommandError> {
     }
     let printed = shell.print(command.name, &words);
     let ended = shell.out.end_result();
-    match printed? {
-        true => Ok(ended.map(|()| Next::GoOn)?),
-        false => Err(refused(format!("usage: {}", command.usage()))),
+    if printed? {
+        Ok(ended.map(|()| Next::GoOn)?)
+    } else {
+        Err(refused(format!("usage: {}", command.usage())))
     }
 }
 
@@ -337,11 +338,12 @@ fn cannot(action: &'static str, path: &str) -> impl FnOnce(io::Error) -> Command
 
 /// sqlite3 runs a program where a name begins with a bar.
 fn file_name(path: &str) -> Result<&str, CommandError> {
-    match path.starts_with('|') {
-        true => Err(refused(
+    if path.starts_with('|') {
+        Err(refused(
             "the shell does not run programs: pipe into it, or out of it",
-        )),
-        false => Ok(path),
+        ))
+    } else {
+        Ok(path)
     }
 }
 

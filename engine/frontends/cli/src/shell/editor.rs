@@ -165,9 +165,10 @@ fn is_of_word(c: char) -> bool {
 /// In quotes if SQL needs them.
 fn as_name(name: String) -> String {
     let is_plain = name.chars().all(is_of_word) && !name.starts_with(|c: char| c.is_ascii_digit());
-    match is_plain && !is_keyword(&name) {
-        true => name,
-        false => quoted(&name),
+    if is_plain && !is_keyword(&name) {
+        name
+    } else {
+        quoted(&name)
     }
 }
 

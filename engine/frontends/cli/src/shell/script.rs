@@ -149,9 +149,10 @@ impl Run<'_> {
         if goes_with_others {
             self.inserts_bytes += sql.len();
             self.inserts.push((line, sql.to_owned()));
-            return match self.inserts_bytes < TOGETHER_BYTES {
-                true => Ok(()),
-                false => self.send_inserts(),
+            return if self.inserts_bytes < TOGETHER_BYTES {
+                Ok(())
+            } else {
+                self.send_inserts()
             };
         }
         self.send_inserts()?;
@@ -187,9 +188,10 @@ impl Run<'_> {
         self.inserts_bytes = 0;
         if let [(line, first), _, ..] = inserts.as_slice() {
             let statements = inserts.iter().map(|(_, sql)| sql.as_str());
-            let all = match self.are_keys_off {
-                true => merge_inserts(statements),
-                false => statements.collect(),
+            let all = if self.are_keys_off {
+                merge_inserts(statements)
+            } else {
+                statements.collect()
             };
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;

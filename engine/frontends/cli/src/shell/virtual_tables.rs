@@ -230,9 +230,12 @@ fn leaf_values(leaf: &Value, width: usize, has_reals: bool) -> Vec<Value> {
     };
     let count = usize::from(u16::from_be_bytes([*high, *low]));
     let rows = rows.chunks_exact(4 * width.max(1) + 4).take(count);
-    let coordinate = |bytes: &[u8; 4]| match has_reals {
-        true => Value::Real(f32::from_be_bytes(*bytes).into()),
-        false => Value::Integer(i32::from_be_bytes(*bytes).into()),
+    let coordinate = |bytes: &[u8; 4]| {
+        if has_reals {
+            Value::Real(f32::from_be_bytes(*bytes).into())
+        } else {
+            Value::Integer(i32::from_be_bytes(*bytes).into())
+        }
     };
     let mut values = Vec::new();
     for (id, coordinates) in rows.filter_map(<[u8]>::split_first_chunk) {

@@ -91,9 +91,10 @@ impl Row {
     fn key_fields(&self) -> Vec<(&String, &[u8])> {
         let (values, Layout { columns, key }) = (self.values(), &*self.layout);
         let fields = Vec::from_iter(key.iter().map(|at| (&columns[*at], values[*at])));
-        match fields.iter().any(|(_, value)| *value == b"null") {
-            true => Vec::new(),
-            false => fields,
+        if fields.iter().any(|(_, value)| *value == b"null") {
+            Vec::new()
+        } else {
+            fields
         }
     }
 

@@ -219,12 +219,13 @@ impl Mirror {
         if self.written_bytes / SPACE_CHECK_BYTES == checks {
             return Ok(());
         }
-        match Disk::at(&self.directory)?.free_bytes > 2 * self.written_bytes {
-            true => Ok(()),
-            false => Err(io::Error::new(
+        if Disk::at(&self.directory)?.free_bytes > 2 * self.written_bytes {
+            Ok(())
+        } else {
+            Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 "too little space for the webhook's mirror of the captured tables: free some",
-            )),
+            ))
         }
     }
 
@@ -333,9 +334,10 @@ fn read_row(row: &rusqlite::Row<'_>, first: usize) -> rusqlite::Result<Option<Ro
         json: row.get(first + 2)?,
     };
     let count = read.layout.columns.len();
-    match read.values().len() == count && read.layout.key.iter().all(|at| *at < count) {
-        true => Ok(Some(read)),
-        false => Err(rusqlite::Error::InvalidColumnIndex(first)),
+    if read.values().len() == count && read.layout.key.iter().all(|at| *at < count) {
+        Ok(Some(read))
+    } else {
+        Err(rusqlite::Error::InvalidColumnIndex(first))
     }
 }
 

@@ -122,9 +122,10 @@ impl<'a> Outbox<'a> {
         let mut commits = std::mem::take(&mut self.ended);
         let mut rest = &mut commits[..];
         while !rest.is_empty() {
-            let count = match rest[0].is_split {
-                true => self.send_split(&mut rest[0]).map(|()| 1)?,
-                false => self.send_whole(rest)?,
+            let count = if rest[0].is_split {
+                self.send_split(&mut rest[0]).map(|()| 1)?
+            } else {
+                self.send_whole(rest)?
             };
             rest = &mut rest[count..];
         }
@@ -193,9 +194,10 @@ impl<'a> Outbox<'a> {
         while lines.limit() > 0 {
             let mut item = tempfile::spooled_tempfile_in(MEMORY_BYTES_MAX, &directory);
             commit.header.put(&mut item, bytes == 0)?;
-            match omits_rows {
-                true => put_without_rows(&mut item, &mut lines)?,
-                false => put_event(&mut item, &mut lines)?,
+            if omits_rows {
+                put_without_rows(&mut item, &mut lines)?;
+            } else {
+                put_event(&mut item, &mut lines)?;
             }
             let end = commit.lines.end - lines.limit();
             let part = || format!("{}.{}", commit.header.first_cursor, commit.events_sent + 1);
@@ -230,9 +232,10 @@ impl<'a> Outbox<'a> {
     fn send(&mut self, mut body: BufWriter<SpooledTempFile>, omits_rows: bool) -> Result<bool> {
         body.write_all(b"]}")?;
         body.flush()?;
-        let is_accepted = match omits_rows {
-            true => self.link.send_once(body.get_mut())?,
-            false => self.link.send(body.get_mut())?,
+        let is_accepted = if omits_rows {
+            self.link.send_once(body.get_mut())?
+        } else {
+            self.link.send(body.get_mut())?
         };
         self.accepted = if is_accepted { self.accepted + 1 } else { 0 };
         if self.accepted == PROBE_EVERY {

@@ -43,16 +43,18 @@ impl Term<'_> {
     /// Fails if the database has been replaced.
     pub(super) fn progress(&self) -> Result<StreamProgress> {
         let progress = WatchedDatabase::new(self.shard, self.database).progress()?;
-        match CapturePeriod::of(&progress) == self.period {
-            true => Ok(progress),
-            false => Err(Failure::Interrupted),
+        if CapturePeriod::of(&progress) == self.period {
+            Ok(progress)
+        } else {
+            Err(Failure::Interrupted)
         }
     }
 
     pub(super) fn check_leadership(&self) -> Result<()> {
-        match self.shard.leadership().is_serving() {
-            true => Ok(()),
-            false => Err(Failure::Interrupted),
+        if self.shard.leadership().is_serving() {
+            Ok(())
+        } else {
+            Err(Failure::Interrupted)
         }
     }
 

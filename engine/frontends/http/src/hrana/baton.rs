@@ -47,9 +47,10 @@ impl State {
     /// The state of a stream that has nothing but its counts.
     pub(super) fn with_counts(counts: SessionCounts) -> Self {
         let (changes, total) = counts.changes;
-        match changes.cast_unsigned() < CHANGES && total.cast_unsigned() < TOTALS {
-            true => Self::Replaceable(counts),
-            false => Self::Other,
+        if changes.cast_unsigned() < CHANGES && total.cast_unsigned() < TOTALS {
+            Self::Replaceable(counts)
+        } else {
+            Self::Other
         }
     }
 }

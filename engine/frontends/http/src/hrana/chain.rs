@@ -41,9 +41,10 @@ impl Chain {
     /// of the whole batch, the client could not be told which of them have committed.
     pub(super) fn new(first: Prepared, in_transaction: bool) -> Self {
         Self {
-            is_open: match in_transaction {
-                true => is_inner(&first),
-                false => first.begins() || first.is_savepoint(),
+            is_open: if in_transaction {
+                is_inner(&first)
+            } else {
+                first.begins() || first.is_savepoint()
             },
             ..Self::of_one(first)
         }

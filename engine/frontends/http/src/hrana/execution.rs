@@ -217,9 +217,10 @@ impl<'a> Execution<'a> {
     }
 
     fn new_chain(&self, first: Prepared) -> Chain {
-        match self.may_chain && self.stream.abort.is_none() && !self.missing.is_open() {
-            true => Chain::new(first, self.stream.in_transaction()),
-            false => Chain::of_one(first),
+        if self.may_chain && self.stream.abort.is_none() && !self.missing.is_open() {
+            Chain::new(first, self.stream.in_transaction())
+        } else {
+            Chain::of_one(first)
         }
     }
 
@@ -294,9 +295,10 @@ impl<'a> Execution<'a> {
                 // Other errors that invite a retry precede a part's first statement.
                 has_committed |=
                     problem.is_out_of_memory() && commits_in_steps(&script[start..from], was_open);
-                return Ok(Answer::Failed(match has_committed {
-                    true => problem.after_commit(),
-                    false => problem,
+                return Ok(Answer::Failed(if has_committed {
+                    problem.after_commit()
+                } else {
+                    problem
                 }));
             }
             has_committed |=
@@ -385,9 +387,10 @@ impl<'a> Execution<'a> {
         let outcomes = self.run_in_session(Chain::of_one(immediate)).await?;
         let has_timed_out = matches!(&outcomes[0], Err(it) if it.code == "SQLITE_BUSY");
         self.stream.abort = has_timed_out.then_some(Abort::AtBegin);
-        match outcomes[0].is_ok() || has_timed_out || self.stream.session.is_none() {
-            true => Ok(outcomes),
-            false => self.run_in_session(begin).await,
+        if outcomes[0].is_ok() || has_timed_out || self.stream.session.is_none() {
+            Ok(outcomes)
+        } else {
+            self.run_in_session(begin).await
         }
     }
 
@@ -494,9 +497,10 @@ impl<'a> Execution<'a> {
         }
         let may_have_committed = matches!(error, Error::OutcomeUnknown)
             && steps[steps.len() - 1].kind == StatementKind::Commit;
-        let failures = match may_have_committed {
-            true => steps.len() - begun,
-            false => 1,
+        let failures = if may_have_committed {
+            steps.len() - begun
+        } else {
+            1
         };
         let begin = repeat_with(done).take(begun);
         begin.chain(repeat_n(error, failures).map(failed)).collect()

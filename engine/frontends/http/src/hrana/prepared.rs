@@ -65,9 +65,10 @@ impl Prepared {
         let begins_read_only = starts_with(&["BEGIN"][..]) && begins_read_only(sql);
         Ok(Self {
             statements: Arc::new([BatchStatement {
-                sql: match begins_read_only {
-                    true => "BEGIN".into(),
-                    false => Arc::clone(sql),
+                sql: if begins_read_only {
+                    "BEGIN".into()
+                } else {
+                    Arc::clone(sql)
                 },
                 parameters: arrange(text.parameters(), statement)?,
                 named: Vec::new(),
@@ -228,9 +229,10 @@ pub(super) async fn classify(sql: &Arc<str>) -> Result<StatementText, Problem> {
             Some(_) => error.into(),
         })
     };
-    match is_long {
-        true => executor::unblock(classify).await,
-        false => classify(),
+    if is_long {
+        executor::unblock(classify).await
+    } else {
+        classify()
     }
 }
 

@@ -267,9 +267,10 @@ pub(super) fn parse(body: &[u8], is_cursor: bool) -> Result<Parsed, Problem> {
         text if text.starts_with("recursion limit") => too_deep(),
         text => Problem::of_request(format!("invalid request: {text:.200}")),
     })?;
-    let requests = match is_cursor {
-        true => required(body.batch, "batch").map(|batch| vec![Request::Batch(batch.steps)]),
-        false => required(body.requests, "requests"),
+    let requests = if is_cursor {
+        required(body.batch, "batch").map(|batch| vec![Request::Batch(batch.steps)])
+    } else {
+        required(body.requests, "requests")
     };
     let requests = requests.map_err(Problem::of_request)?;
     for (number, request) in requests.iter().enumerate() {

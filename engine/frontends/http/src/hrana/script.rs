@@ -46,15 +46,17 @@ pub(super) async fn next_part(
         let next = starts.find(|start| is_control || controls_transaction(start));
         let rest_bytes = next.map_or(0, str::len);
         let sql = first[..first.len() - rest_bytes].into();
-        let part = match is_control {
-            true => Part::Control(sql),
-            false => Part::Other(sql),
+        let part = if is_control {
+            Part::Control(sql)
+        } else {
+            Part::Other(sql)
         };
         Some((part, script.len() - rest_bytes))
     };
-    let (part, end) = match is_long {
-        true => executor::unblock(split).await,
-        false => split(),
+    let (part, end) = if is_long {
+        executor::unblock(split).await
+    } else {
+        split()
     }?;
     let prepared = match part {
         Part::Control(sql) => Prepared::new(&sql, &Statement::default()).await,

@@ -153,11 +153,10 @@ fn log_failure(database: &str, message: &str) {
         "NOT NULL constraint failed: ",
         "FOREIGN KEY constraint failed",
     ];
-    match OF_NAMES.iter().any(|start| message.starts_with(start)) {
-        true => warn!("a queued write to {database:?} failed: {message}"),
-        false => {
-            warn!("a queued write to {database:?} failed: send it without `queue` for the error");
-        }
+    if OF_NAMES.iter().any(|start| message.starts_with(start)) {
+        warn!("a queued write to {database:?} failed: {message}");
+    } else {
+        warn!("a queued write to {database:?} failed: send it without `queue` for the error");
     }
 }
 
@@ -168,9 +167,10 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, merged: Option<&str>)
         return Outcome::Done;
     }
     let query = format!("{}{}", write.options, merged.unwrap_or_default());
-    let kind = match write.is_text {
-        true => "text/plain",
-        false => "application/json",
+    let kind = if write.is_text {
+        "text/plain"
+    } else {
+        "application/json"
     };
     let request = Request::post(format!("/db/execute?{query}"))
         .header(header::CONTENT_TYPE, kind)

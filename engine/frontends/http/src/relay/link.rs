@@ -80,9 +80,10 @@ async fn receive(call: Call) -> Result<(Response, Option<Bytes>), Broken> {
         body.extend_from_slice(&chunk);
     }
     let body = Bytes::from(body);
-    let mut response = Response::new(match is_small {
-        true => SlicedBody(body.clone()).boxed_unsync(),
-        false => streamed(call, body.clone()),
+    let mut response = Response::new(if is_small {
+        SlicedBody(body.clone()).boxed_unsync()
+    } else {
+        streamed(call, body.clone())
     });
     *response.status_mut() = StatusCode::from_u16(head.status).map_err(|_| Broken::Lost)?;
     *response.headers_mut() = header_map(head.headers).ok_or(Broken::Lost)?;

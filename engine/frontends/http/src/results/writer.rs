@@ -80,9 +80,12 @@ impl JsonWriter {
         exchange(&self.slot, std::mem::replace(&mut self.chunk, next));
         // No waker is needed: `Streamed` returns the chunk instead of `Pending`.
         let mut has_paused = false;
-        poll_fn(|_| match std::mem::replace(&mut has_paused, true) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        poll_fn(|_| {
+            if std::mem::replace(&mut has_paused, true) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
         })
         .await;
     }

@@ -413,11 +413,10 @@ impl ClientConnection {
                 json: (self.status_json(*request == Request::StatusWithTotals)).await,
             },
             Request::StopStatement { id } => {
-                match self.gateway.shards.cancel_statement(*id).await {
-                    true => Response::Empty,
-                    false => {
-                        Response::failure(FailureCode::NotFound, "no such statement is running")
-                    }
+                if self.gateway.shards.cancel_statement(*id).await {
+                    Response::Empty
+                } else {
+                    Response::failure(FailureCode::NotFound, "no such statement is running")
                 }
             }
             _ => Response::failure(
@@ -468,9 +467,10 @@ impl ClientConnection {
         }
         let is_forwarded = self.forwarding.is_some()
             && matches!(request, ShardRequest::Open { .. } | ShardRequest::Sql(_));
-        let outcome = match is_forwarded {
-            true => Box::pin(self.forward(request)).await?,
-            false => self.submit_here(request).await?,
+        let outcome = if is_forwarded {
+            Box::pin(self.forward(request)).await?
+        } else {
+            self.submit_here(request).await?
         };
         self.reported_transaction = self.reported_transaction.map(|_| outcome.transaction);
         if let Some(issued) = issued {

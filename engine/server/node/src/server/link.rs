@@ -216,7 +216,7 @@ async fn reserve(
     loop {
         match reservation.resize(bytes) {
             Err(Exhausted::ForNow) if started.elapsed() < TIME_MAX => {
-                executor::sleep(POLL_INTERVAL).await
+                executor::sleep(POLL_INTERVAL).await;
             }
             reserved => return reserved,
         }

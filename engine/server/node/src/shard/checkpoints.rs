@@ -140,9 +140,10 @@ impl Checkpoints {
             if pace.pauses && late_pages == 0 && written > 0 {
                 executor::sleep(SLICE_PAUSE).await;
             }
-            let pages_min = match all > LONG_CHECKPOINT_PAGES {
-                true => LONG_CHECKPOINT_SLICE_PAGES,
-                false => SLICE_PAGES,
+            let pages_min = if all > LONG_CHECKPOINT_PAGES {
+                LONG_CHECKPOINT_SLICE_PAGES
+            } else {
+                SLICE_PAGES
             };
             let pages = match pace.due_percent {
                 100.. => SYNC_PAGES,
@@ -184,9 +185,10 @@ fn write_slice(
     }
     let (written, all) = checkpoint.progress();
     // After the last page, each slice truncates the file.
-    let synced = match written / SYNC_PAGES > before / SYNC_PAGES || written == all {
-        true => checkpoint.sync(),
-        false => checkpoint.write_back(),
+    let synced = if written / SYNC_PAGES > before / SYNC_PAGES || written == all {
+        checkpoint.sync()
+    } else {
+        checkpoint.write_back()
     };
     synced.map_err(Failure::Sync)?;
     Ok(ControlFlow::Continue(checkpoint))

@@ -140,9 +140,10 @@ impl CommitTimes {
             let committed = Committed {
                 proposed_at: *at,
                 committed_at: now,
-                cause: match self.is_newly_durable.get() {
-                    true => Cause::OwnDisk,
-                    false => Cause::Quorum,
+                cause: if self.is_newly_durable.get() {
+                    Cause::OwnDisk
+                } else {
+                    Cause::Quorum
                 },
             };
             push_recent(&mut self.committed.borrow_mut(), committed);

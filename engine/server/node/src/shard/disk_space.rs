@@ -190,12 +190,13 @@ impl DiskMonitor {
             return;
         }
         let (prefix, node) = (self.place.prefix(), self.node);
-        let (problem, remedy) = match is_exhausted {
-            true => ("the disk has no space for the log", "free some space"),
-            false => (
+        let (problem, remedy) = if is_exhausted {
+            ("the disk has no space for the log", "free some space")
+        } else {
+            (
                 "the disk hangs: a log write has not completed",
                 "check the disk",
-            ),
+            )
         };
         let warning = hangs.then(|| {
             format!(

@@ -190,9 +190,10 @@ impl Shard {
                 shard.readers.replace_all();
                 shard.watches.end(None);
                 let mut sql = shard.sql.borrow_mut();
-                match keeps_files {
-                    true => sql.close_databases()?,
-                    false => free_in_background(sql.remove_databases(&manifest.databases)?),
+                if keeps_files {
+                    sql.close_databases()?;
+                } else {
+                    free_in_background(sql.remove_databases(&manifest.databases)?);
                 }
                 Ok(shard.snapshot_receiver.area().install(manifest)?)
             };

@@ -15,9 +15,10 @@ impl FullShards {
     pub(super) fn measured(&self, shard: u32, free_bytes: u64, reserve_bytes: u64) -> bool {
         let mut full = lock(&self.0);
         let is_full = free_bytes <= reserve_bytes * if full.is_empty() { 1 } else { 2 };
-        match is_full {
-            true => full.insert(shard),
-            false => full.remove(&shard),
+        if is_full {
+            full.insert(shard)
+        } else {
+            full.remove(&shard)
         };
         is_full
     }

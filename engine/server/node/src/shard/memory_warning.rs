@@ -24,9 +24,10 @@ impl MemoryWarning {
         let (fullest, percent) =
             memory::excessive_consumer().map_or_else(memory::fullest_consumer, |it| (it, 100));
         let cause = before.map_or(fullest, |(consumer, _)| consumer);
-        let now = match percent >= PERCENT_MIN && fullest == cause {
-            true => Some((cause, Instant::now())),
-            false => before,
+        let now = if percent >= PERCENT_MIN && fullest == cause {
+            Some((cause, Instant::now()))
+        } else {
+            before
         };
         if self.0.replace(now).map(|it| it.0) != now.map(|it| it.0) {
             let warning = now.map(|(consumer, _)| describe(node, consumer));

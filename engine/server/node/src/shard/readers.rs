@@ -298,9 +298,10 @@ impl Readers {
 
     /// A read checks this once [`Readers::interrupt`] can find it, since that may have come first.
     fn check_interrupt(&self, read: RequestId) -> Result<()> {
-        match self.interrupts.covers(read) {
-            true => Err(Error::interrupted()),
-            false => Ok(()),
+        if self.interrupts.covers(read) {
+            Err(Error::interrupted())
+        } else {
+            Ok(())
         }
     }
 
@@ -379,9 +380,10 @@ impl Readers {
             reader.query(sql, parameters, bytes_max, limits)
         };
         let read = self.read_committed(read, database, run).ok()?;
-        match self.leadership.is_stopped() {
-            true => Some(Err(Error::Stopped)),
-            false => Some(read),
+        if self.leadership.is_stopped() {
+            Some(Err(Error::Stopped))
+        } else {
+            Some(read)
         }
     }
 
@@ -528,9 +530,12 @@ impl Readers {
         let readers = Arc::clone(self);
         self.threads.run(Box::new(move || {
             // From here on `AwaitedRead` finds the read.
-            let run = |reader: &mut Reader, limits: &RunLimits| match result.is_disconnected() {
-                true => Ok(Err(Error::interrupted())),
-                false => run(reader, limits),
+            let run = |reader: &mut Reader, limits: &RunLimits| {
+                if result.is_disconnected() {
+                    Ok(Err(Error::interrupted()))
+                } else {
+                    run(reader, limits)
+                }
             };
             let rows = readers.read((read, access), level, &database, run);
             // The caller may have left.

@@ -87,9 +87,10 @@ impl Shard {
         }
         let cause = match ran.outcome {
             Outcome::NeedsWriteLock(_) => {
-                match self.with_replica(|it| it.waits_for_checkpoint(ran.request.session)) {
-                    true => Cause::Checkpoint,
-                    false => Cause::Lock,
+                if self.with_replica(|it| it.waits_for_checkpoint(ran.request.session)) {
+                    Cause::Checkpoint
+                } else {
+                    Cause::Lock
                 }
             }
             _ if ran.captures.is_empty() => return,

@@ -95,9 +95,10 @@ fn status_of_leader(client: &mut Client, shard: usize) -> Option<ShardStatus> {
 }
 
 fn copy_users(client: &mut Client, shard: usize) -> Option<LeaderCopy> {
-    let table = match client.open_existing(USERS_DATABASE).ok()? {
-        true => read_table(|sql| client.query(sql, &[])).ok()?,
-        false => None,
+    let table = if client.open_existing(USERS_DATABASE).ok()? {
+        read_table(|sql| client.query(sql, &[])).ok()?
+    } else {
+        None
     };
     let committed = status_of_leader(client, shard)?.commit_index;
     Some(LeaderCopy { table, committed })

@@ -84,9 +84,10 @@ impl NodeSettings {
 
 /// Duplicates the application's socket, which may also be a Unix socket.
 fn take_over(socket: &OwnedFd) -> Result<TcpListener> {
-    match rustix::net::sockopt::socket_acceptconn(socket)? {
-        true => Ok(socket.try_clone()?.into()),
-        false => Err(Error::new(ErrorKind::InvalidInput, "it does not listen")),
+    if rustix::net::sockopt::socket_acceptconn(socket)? {
+        Ok(socket.try_clone()?.into())
+    } else {
+        Err(Error::new(ErrorKind::InvalidInput, "it does not listen"))
     }
 }
 
@@ -111,9 +112,10 @@ fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
             Err(error) => return Err(error),
         }
     }
-    match listeners.is_empty() {
-        true => Err(missing),
-        false => Ok(listeners),
+    if listeners.is_empty() {
+        Err(missing)
+    } else {
+        Ok(listeners)
     }
 }
 

@@ -161,9 +161,10 @@ impl NodeSettings {
     }
 
     fn shard_cores(&self, identity: &Identity) -> ShardCores {
-        match self.cores.is_empty() && !self.management.is_managed() {
-            true => ShardCores::least_used(&self.data, identity),
-            false => ShardCores::given(self.cores.clone(), identity),
+        if self.cores.is_empty() && !self.management.is_managed() {
+            ShardCores::least_used(&self.data, identity)
+        } else {
+            ShardCores::given(self.cores.clone(), identity)
         }
     }
 
@@ -307,9 +308,10 @@ impl NodeSettings {
         directory.set_extensions(extensions);
         directory.set_format_level_max(self.format_level_max);
         let election = self.shard.timeouts.election.as_millis();
-        directory.set_lease_promise(match self.shard.lease {
-            true => u32::try_from(election).unwrap_or(u32::MAX),
-            false => 0,
+        directory.set_lease_promise(if self.shard.lease {
+            u32::try_from(election).unwrap_or(u32::MAX)
+        } else {
+            0
         })?;
         if requirements::is_in_memory(&self.data) {
             warn!(

@@ -120,9 +120,10 @@ impl Readiness {
             return Err(node.wait().err().unwrap_or_else(stopped));
         }
         let statuses = node.handle.shard_statuses().unwrap_or_default();
-        Err(match statuses.iter().any(|status| status.debt.is_some()) {
-            true => NodeError::NotRepaired { data },
-            false => NodeError::NoLeader { waited },
+        Err(if statuses.iter().any(|status| status.debt.is_some()) {
+            NodeError::NotRepaired { data }
+        } else {
+            NodeError::NoLeader { waited }
         })
     }
 }

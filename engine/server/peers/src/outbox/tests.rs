@@ -8,12 +8,15 @@ use super::*;
 use crate::inbox::{Inbox, Measurements, assert_independent_of_reads};
 
 fn append(bytes: usize, is_compressible: bool) -> Message {
-    let byte = |at: usize| match is_compressible {
-        true => (at / 100) as u8,
-        false => (at as u64)
-            .wrapping_pow(3)
-            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
-            .to_le_bytes()[7],
+    let byte = |at: usize| {
+        if is_compressible {
+            (at / 100) as u8
+        } else {
+            (at as u64)
+                .wrapping_pow(3)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                .to_le_bytes()[7]
+        }
     };
     Message::Append {
         term: Term(1),

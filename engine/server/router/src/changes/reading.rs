@@ -62,10 +62,10 @@ impl Reading<'_> {
         if (self.find("ORDER BY id")?).is_some_and(|first| first > cursor.batch + 1) {
             return Err(not_retained());
         }
-        match cursor.batch <= self.last()? && Cursors::new(self, origin).at(cursor.batch)? == cursor
-        {
-            true => Ok(cursor),
-            false => Err(foreign_cursor()),
+        if cursor.batch <= self.last()? && Cursors::new(self, origin).at(cursor.batch)? == cursor {
+            Ok(cursor)
+        } else {
+            Err(foreign_cursor())
         }
     }
 

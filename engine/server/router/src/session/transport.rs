@@ -52,9 +52,10 @@ pub(crate) struct ViaNode<'a> {
 
 impl Environment for ViaNode<'_> {
     fn session(&mut self, carryover: &Carryover) -> Option<Destination> {
-        match self.session.is_local() {
-            true => self.session.local_state.read().destination(),
-            false => self.session.remote.session(carryover),
+        if self.session.is_local() {
+            self.session.local_state.read().destination()
+        } else {
+            self.session.remote.session(carryover)
         }
     }
 
@@ -205,9 +206,10 @@ impl<'a> AbandonGuard<'a> {
 impl Drop for AbandonGuard<'_> {
     fn drop(&mut self) {
         if let Some(shard) = self.shard {
-            shard.notify(match self.is_read {
-                true => ShardCommand::CancelRead(self.request),
-                false => ShardCommand::Abandoned(self.request),
+            shard.notify(if self.is_read {
+                ShardCommand::CancelRead(self.request)
+            } else {
+                ShardCommand::Abandoned(self.request)
             });
         }
     }

@@ -103,10 +103,13 @@ impl Matcher<'_> {
             let (index, at) = state;
             let next = match self.program.code[index] {
                 Instruction::Accept => break,
-                Instruction::Scan { class, number } => match self.scan(state, class, number)? {
-                    true => break,
-                    false => None,
-                },
+                Instruction::Scan { class, number } => {
+                    if self.scan(state, class, number)? {
+                        break;
+                    } else {
+                        None
+                    }
+                }
                 Instruction::Split(first, second) => {
                     self.push(Frame::Resume((index.wrapping_add_signed(second), at)))?;
                     Some((index.wrapping_add_signed(first), at))

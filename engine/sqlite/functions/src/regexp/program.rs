@@ -312,9 +312,10 @@ impl Compiler {
 
     fn charge_copies(&mut self, instructions: usize) -> Result<(), String> {
         self.copied_instructions = self.copied_instructions.saturating_add(instructions);
-        match self.copied_instructions <= COPIED_INSTRUCTIONS_MAX {
-            true => Ok(()),
-            false => Err("its repetitions exceed the size limit".to_owned()),
+        if self.copied_instructions <= COPIED_INSTRUCTIONS_MAX {
+            Ok(())
+        } else {
+            Err("its repetitions exceed the size limit".to_owned())
         }
     }
 
@@ -346,9 +347,12 @@ impl Compiler {
         let optional = if max == UNBOUNDED { 1 } else { max - min };
         let extra_copies = min.saturating_add(optional).saturating_sub(1);
         self.charge_copies(extra_copies.saturating_mul(body.code.len() + 1))?;
-        let split = |exit| match is_greedy {
-            true => Instruction::Split(1, exit),
-            false => Instruction::Split(exit, 1),
+        let split = |exit| {
+            if is_greedy {
+                Instruction::Split(1, exit)
+            } else {
+                Instruction::Split(exit, 1)
+            }
         };
         let mut code = body.code.repeat(min);
         let length = body.length();

@@ -157,12 +157,15 @@ unsafe fn value<'a>(
         // The type is read first, because a value that cannot be materialised becomes NULL.
         let kind = ffi::sqlite3_value_type(value);
         let is_empty = || ffi::sqlite3_value_bytes(value) == 0;
-        let bytes = |start: *const u8| match start.is_null() {
-            true => Err(failed(ffi::SQLITE_NOMEM)),
-            false => Ok(std::slice::from_raw_parts(
-                start,
-                ffi::sqlite3_value_bytes(value) as usize,
-            )),
+        let bytes = |start: *const u8| {
+            if start.is_null() {
+                Err(failed(ffi::SQLITE_NOMEM))
+            } else {
+                Ok(std::slice::from_raw_parts(
+                    start,
+                    ffi::sqlite3_value_bytes(value) as usize,
+                ))
+            }
         };
         Ok(match kind {
             ffi::SQLITE_INTEGER => ValueRef::Integer(ffi::sqlite3_value_int64(value)),

@@ -36,9 +36,10 @@ static ADDRESS_BYTES: LazyLock<u64> = LazyLock::new(|| {
 });
 
 fn full_bytes() -> usize {
-    match *ADDRESS_BYTES < SCARCE_ADDRESS_BYTES {
-        true => SCARCE_FULL_BYTES,
-        false => FULL_BYTES,
+    if *ADDRESS_BYTES < SCARCE_ADDRESS_BYTES {
+        SCARCE_FULL_BYTES
+    } else {
+        FULL_BYTES
     }
 }
 

@@ -131,9 +131,10 @@ impl Caller {
         let Some(watch) = &self.watch else {
             return body().unwrap_or(Ordering::Equal);
         };
-        let compared = match watch.leave_event_loop() && !watch.must_stop() {
-            true => watch.call_out(body),
-            false => Err("the statement was stopped".into()),
+        let compared = if watch.leave_event_loop() && !watch.must_stop() {
+            watch.call_out(body)
+        } else {
+            Err("the statement was stopped".into())
         };
         compared.unwrap_or_else(|error| {
             watch.fail_comparison(&error.to_string());

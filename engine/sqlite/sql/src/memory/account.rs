@@ -249,9 +249,10 @@ impl Charge {
     /// # Errors
     /// Neither the part for connections nor the whole account has room.
     pub fn for_buffers(bytes: usize) -> Result<Self, Exhausted> {
-        match has_room_for(bytes) {
-            true => Ok(Self::new(Consumer::Connections, bytes)),
-            false => Self::for_connection(bytes),
+        if has_room_for(bytes) {
+            Ok(Self::new(Consumer::Connections, bytes))
+        } else {
+            Self::for_connection(bytes)
         }
     }
 

@@ -259,9 +259,10 @@ fn rejected(what: impl Into<String>) -> Error {
 
 /// A write that cannot be captured would leave a gap in the stream.
 fn require_hook(recorder: &Recorder) -> Result<()> {
-    match cfg!(capture) || !recorder.captures_anything() {
-        true => Ok(()),
-        false => Err(lacks_hook()),
+    if cfg!(capture) || !recorder.captures_anything() {
+        Ok(())
+    } else {
+        Err(lacks_hook())
     }
 }
 

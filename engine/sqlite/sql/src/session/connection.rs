@@ -333,9 +333,10 @@ impl SessionConnection {
         commits: bool,
     ) -> Result<(), Error> {
         self.implicit.set(None);
-        let ended = match commits && self.in_transaction() {
-            true => self.commit_implicit(statement),
-            false => Ok(()),
+        let ended = if commits && self.in_transaction() {
+            self.commit_implicit(statement)
+        } else {
+            Ok(())
         };
         if self.in_transaction() {
             // If even this fails, the connection has been invalidated, which ends its transaction.

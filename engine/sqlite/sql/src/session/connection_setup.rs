@@ -25,9 +25,10 @@ pub(super) fn configure(
     // Rejects SQL that deliberately corrupts the database file, such as writes to the shadow tables
     // of a full-text index.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-    let defined = match database.has_extensions() {
-        true => Defined::of(connection)?,
-        false => Defined::default(),
+    let defined = if database.has_extensions() {
+        Defined::of(connection)?
+    } else {
+        Defined::default()
     };
     functions::add_built_in(connection, &defined, Some(watch))?;
     text_functions::add(connection, &defined)?;
@@ -35,9 +36,10 @@ pub(super) fn configure(
 }
 
 pub(super) fn connection_to(database: &Database, only_reads: bool) -> Result<Connection, Error> {
-    let connected = match only_reads {
-        true => database.connect_committed(),
-        false => database.connect(),
+    let connected = if only_reads {
+        database.connect_committed()
+    } else {
+        database.connect()
     };
     connected.map_err(|error| match &error {
         VfsError::Connect {
@@ -53,13 +55,14 @@ pub(super) fn cannot_open(database: &Database, error: &(dyn StdError + 'static))
     let mut codes =
         causes.filter_map(|it| it.downcast_ref::<rusqlite::Error>()?.sqlite_error_code());
     if codes.any(|code| code == ErrorCode::OutOfMemory) {
-        let message = match limits::heap_bytes() < limits::heap_limit() / 4 {
-            true => format!(
+        let message = if limits::heap_bytes() < limits::heap_limit() / 4 {
+            format!(
                 "out of memory: the schema of {:?} exceeds this node's memory limit for SQLite: \
                  raise --memory",
                 database.name()
-            ),
-            false => crate::memory::NO_ROOM_FOR_SESSION.into(),
+            )
+        } else {
+            crate::memory::NO_ROOM_FOR_SESSION.into()
         };
         let code = ffi::SQLITE_NOMEM;
         return Error::Sqlite { code, message };

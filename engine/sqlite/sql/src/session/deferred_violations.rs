@@ -55,9 +55,10 @@ impl DeferredViolations {
         let needs_check = self.is_count_unreliable
             && (statement.control() == Some(Control::Commit)
                 || self.began_with_savepoint && is_savepoint && releases());
-        match needs_check {
-            true => check_rows(connection),
-            false => Ok(()),
+        if needs_check {
+            check_rows(connection)
+        } else {
+            Ok(())
         }
     }
 }

@@ -204,17 +204,17 @@ impl SqlSession {
         };
         let is_setting = matches!(ready.statement.subject(), Some(Subject::Setting(_)));
         // A write that returns rows is rejected first: it makes its changes before its first row.
-        let result = match !ready.statement.is_readonly() && ready.statement.returns_rows() {
-            true => Err(yields_rows()),
-            false => self
-                .start(&mut ready.statement, parameters)
+        let result = if !ready.statement.is_readonly() && ready.statement.returns_rows() {
+            Err(yields_rows())
+        } else {
+            self.start(&mut ready.statement, parameters)
                 .and_then(|step| self.skip_empty_rows(&mut ready.statement, step))
                 .and_then(|step| match step {
                     Step::Done => Ok(()),
                     // The PRAGMA has taken effect, and only repeats its value.
                     Step::Row if is_setting => Ok(()),
                     Step::Row => Err(yields_rows()),
-                }),
+                })
         };
         self.put_back(ready.statement, ready.home);
         result

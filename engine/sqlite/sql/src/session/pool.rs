@@ -264,9 +264,10 @@ impl IdleSession {
     pub(crate) fn for_new_client(self) -> Self {
         let is_marked =
             |it: &SqlSession| it.connection.has_own_state() || it.connection.has_unsure_memory();
-        let mut session = match self.connected().is_some_and(is_marked) {
-            true => self.trim(),
-            false => self,
+        let mut session = if self.connected().is_some_and(is_marked) {
+            self.trim()
+        } else {
+            self
         };
         session.value_mut().cache_size = None;
         session
@@ -280,9 +281,10 @@ impl IdleSession {
         own.statements.clear();
         own.cached_since = None;
         own.connection.release_memory();
-        match own.in_transaction() || own.cursor.is_some() || own.connection.is_irreplaceable() {
-            true => Self::Connected(own),
-            false => Self::Bare(own.session),
+        if own.in_transaction() || own.cursor.is_some() || own.connection.is_irreplaceable() {
+            Self::Connected(own)
+        } else {
+            Self::Bare(own.session)
         }
     }
 }

@@ -102,8 +102,11 @@ fn check_result(
     }
     // Nothing is attached here, so it is unknown which database a statement has used.
     let mut used = attached.iter().filter(|_| !reveals_nothing);
-    used.try_for_each(|name| match has_data {
-        true => access.check_one_of(Permissions::READ, name),
-        false => access.check_any(name),
+    used.try_for_each(|name| {
+        if has_data {
+            access.check_one_of(Permissions::READ, name)
+        } else {
+            access.check_any(name)
+        }
     })
 }

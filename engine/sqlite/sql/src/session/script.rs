@@ -49,9 +49,10 @@ impl<'a> Script<'a> {
 
     /// Rejects anything after the statement that ends at `end`.
     pub(super) fn reject_tail(&self, end: usize) -> Result<(), Error> {
-        match self.continues_after(end) {
-            true => Err(Error::misuse(ffi::SQLITE_ERROR, "nonempty statement tail")),
-            false => Ok(()),
+        if self.continues_after(end) {
+            Err(Error::misuse(ffi::SQLITE_ERROR, "nonempty statement tail"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -83,16 +83,20 @@ impl Statement {
         });
         let (writes, may_commit) = (!self.is_readonly(), self.control.is_some());
         let is_uncommitted = writes && !may_commit && self.has_write_lock();
-        let rows = || match self.is_write_of_rows {
-            true => self.connection.changes(),
-            false => 0,
+        let rows = || {
+            if self.is_write_of_rows {
+                self.connection.changes()
+            } else {
+                0
+            }
         };
         let end = CallEnd {
             at: begun_at + time,
             time,
-            pages: match writes || may_commit {
-                true => self.take_pages_written(),
-                false => 0,
+            pages: if writes || may_commit {
+                self.take_pages_written()
+            } else {
+                0
             },
             uncommitted_rows: is_uncommitted.then(rows),
             may_commit,

@@ -53,9 +53,10 @@ impl Meter {
     /// A meter for a statement of one connection.
     pub(crate) fn new(normalised: &str) -> Self {
         Self {
-            sql: match normalised.len() <= CHARACTERS_MAX {
-                true => normalised.into(),
-                false => shorten(normalised, CHARACTERS_MAX).into(),
+            sql: if normalised.len() <= CHARACTERS_MAX {
+                normalised.into()
+            } else {
+                shorten(normalised, CHARACTERS_MAX).into()
             },
             hash: xxh3_64(normalised.as_bytes()),
             entry: None,

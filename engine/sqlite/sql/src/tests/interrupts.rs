@@ -60,9 +60,10 @@ fn a_stopped_statement_fails_only_if_it_has_no_effect() {
             );
             sql.set_limits(limits);
             let has_failed = matches!(ran.outcome, Outcome::Failed(_));
-            let ends = match has_failed && statement == "COMMIT" {
-                true => "ROLLBACK",
-                false => "COMMIT",
+            let ends = if has_failed && statement == "COMMIT" {
+                "ROLLBACK"
+            } else {
+                "COMMIT"
             };
             execute(&mut sql, ends);
             let rows = Value::Integer(i64::from(!has_failed));

@@ -277,9 +277,10 @@ fn a_write_record_adds_a_few_bytes_to_a_delta() {
         let work = Work::Execute(Source::text(sql, Vec::new()));
         let mut pending = ids.begin();
         let tag = pending.tag(Attempt::First);
-        let request = match is_tagged {
-            true => Request::Write { work, tag },
-            false => Request::Sql(work),
+        let request = if is_tagged {
+            Request::Write { work, tag }
+        } else {
+            Request::Sql(work)
         };
         let (_, request_input) = pair.leader.new_request(pair.session, request);
         pair.leader.handle_inputs([request_input]);

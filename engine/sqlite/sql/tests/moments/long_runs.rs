@@ -181,12 +181,11 @@ fn a_commit_that_a_reader_captures_does_not_count_for_the_reader() {
         let long = long_insert(&mut node, writer);
         let returned = node.run_on_worker();
         let read = node.query(reader, COUNT, WHOLE);
-        let returned = match is_back {
-            true => {
-                node.report_end(returned);
-                None
-            }
-            false => Some(returned),
+        let returned = if is_back {
+            node.report_end(returned);
+            None
+        } else {
+            Some(returned)
         };
         let deposed = node.deposed();
         node.handle_inputs([deposed]);

@@ -97,16 +97,13 @@ fn a_script_whose_other_database_is_dropped_is_not_reported_as_rejected() {
     for is_deposed in [false, true] {
         let (mut node, script) = waiting(|_| ());
         drop_database(&mut node, "b");
-        match is_deposed {
-            true => {
-                let deposed = node.deposed();
-                node.handle_inputs([deposed]);
-            }
-            false => {
-                node.commit_all();
-                node.commit_all();
-                node.confirm();
-            }
+        if is_deposed {
+            let deposed = node.deposed();
+            node.handle_inputs([deposed]);
+        } else {
+            node.commit_all();
+            node.commit_all();
+            node.confirm();
         }
         assert_eq!(node.reply(script), Err(Error::OutcomeUnknown));
     }

@@ -147,12 +147,11 @@ fn a_script_abandoned_while_it_waits_for_the_lock_unblocks_others() {
     for is_away in [false, true] {
         let (mut node, _, handle) = locked();
         let read = "SELECT id FROM t";
-        let script = match is_away {
-            true => {
-                node.move_early();
-                format!("SAVEPOINT s; RELEASE s; BEGIN; {INSERT}")
-            }
-            false => format!("BEGIN; {INSERT}"),
+        let script = if is_away {
+            node.move_early();
+            format!("SAVEPOINT s; RELEASE s; BEGIN; {INSERT}")
+        } else {
+            format!("BEGIN; {INSERT}")
         };
         let script = node.execute(handle, &script);
         assert_eq!(node.on_workers.len(), usize::from(is_away));

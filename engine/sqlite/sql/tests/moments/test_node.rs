@@ -196,10 +196,7 @@ impl TestNode {
             self.driver.push(input);
         }
         let looks = Cell::new(0);
-        let step_us = match self.is_slow {
-            true => STAGE_TIME_MAX_US,
-            false => 0,
-        };
+        let step_us = if self.is_slow { STAGE_TIME_MAX_US } else { 0 };
         loop {
             let now_us = || looks.replace(looks.get() + step_us);
             match self.driver.next(now_us) {

@@ -140,9 +140,10 @@ fn wait_for_status(nodes: &Nodes, what: &str, shows: impl Fn(&Value, &str) -> bo
     wait_until(what, || {
         let output = nodes.cluster(&["status", "--json"]).succeeded();
         let status: Value = serde_json::from_str(&output).unwrap();
-        match shows(&status["webhook"], &status["warnings"].to_string()) {
-            true => Ok(status),
-            false => Err(output),
+        if shows(&status["webhook"], &status["warnings"].to_string()) {
+            Ok(status)
+        } else {
+            Err(output)
         }
     })
 }

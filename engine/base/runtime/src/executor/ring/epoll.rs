@@ -304,9 +304,10 @@ impl Ring for Epoll {
         events: PollFlags,
         is_repeated: bool,
     ) {
-        let how = match is_repeated {
-            true => EventFlags::ET,
-            false => EventFlags::ONESHOT,
+        let how = if is_repeated {
+            EventFlags::ET
+        } else {
+            EventFlags::ONESHOT
         };
         let events = EventFlags::from_bits_retain(event_mask(events)) | how;
         let watch = Watch::Readiness {

@@ -175,9 +175,10 @@ impl Ring for Uring {
 
     fn wait(&self) {
         let is_quiet = self.ring.borrow_mut().completion().is_empty();
-        match is_quiet {
-            true => enter(&self.ring.borrow(), 1),
-            false => self.submit(),
+        if is_quiet {
+            enter(&self.ring.borrow(), 1);
+        } else {
+            self.submit();
         }
         self.take_completions();
     }

@@ -91,9 +91,10 @@ impl Delivery<'_> {
         // Under load, the oldest changes expire again while the differences are being sent.
         let is_repeated =
             loss == Some(Loss::Expired) && std::mem::replace(&mut self.history.has_expired, true);
-        let end = match is_repeated {
-            true => progress.expired.midpoint(progress.last),
-            false => 0,
+        let end = if is_repeated {
+            progress.expired.midpoint(progress.last)
+        } else {
+            0
         };
         let mut is_whole = true;
         while let Some(next) = batches.peek(Instant::now())? {
@@ -123,9 +124,10 @@ impl Delivery<'_> {
                 let cursor = header.first_cursor.clone();
                 self.outbox.begin(header)?;
                 let outbox = &mut self.outbox;
-                let is_complete = match is_sent {
-                    true => comparison.finish(Some(&mut |event| outbox.push(event)))?,
-                    false => comparison.finish(None)?,
+                let is_complete = if is_sent {
+                    comparison.finish(Some(&mut |event| outbox.push(event)))?
+                } else {
+                    comparison.finish(None)?
                 };
                 self.outbox.end(cursor);
                 self.outbox.flush()?;

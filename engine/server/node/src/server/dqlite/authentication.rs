@@ -119,9 +119,10 @@ impl Caller {
                 name: subject.name.clone(),
             },
         };
-        let kind = match has_member_certificate(stream, shard) {
-            true => Kind::WithNodeCertificate,
-            false => Kind::Client,
+        let kind = if has_member_certificate(stream, shard) {
+            Kind::WithNodeCertificate
+        } else {
+            Kind::Client
         };
         let account = users.account(&principal);
         Self { account, kind }
@@ -147,11 +148,12 @@ impl Caller {
             ),
             (Kind::Member | Kind::Newcomer, Needed::Node(address)) => {
                 let subject = stream.subject();
-                match address.is_empty()
+                if address.is_empty()
                     || subject.is_some_and(|subject| subject.serves_at(host_of(address)))
                 {
-                    true => Ok(()),
-                    false => because("the certificate of the node is for other names"),
+                    Ok(())
+                } else {
+                    because("the certificate of the node is for other names")
                 }
             }
             (Kind::Client, Needed::Node(_)) if stream.is_protected() || users.has_any() => {

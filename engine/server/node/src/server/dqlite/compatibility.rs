@@ -23,10 +23,11 @@ pub(super) fn plain_name(name: String) -> String {
     let Some((plain, settings)) = plain.split_once('?') else {
         return plain.to_owned();
     };
-    match settings.split('&').any(|setting| setting == "mode=memory") {
+    if settings.split('&').any(|setting| setting == "mode=memory") {
         // No database has this name, so the OPEN fails.
-        true => name,
-        false => plain.to_owned(),
+        name
+    } else {
+        plain.to_owned()
     }
 }
 
@@ -106,9 +107,10 @@ impl ClientConnection {
             }
         }
         self.write(Response::of_reply(outcome.reply)).await?;
-        match outcome.is_interrupted {
-            true => self.write(Response::Empty).await,
-            false => Ok(()),
+        if outcome.is_interrupted {
+            self.write(Response::Empty).await
+        } else {
+            Ok(())
         }
     }
 }
@@ -121,9 +123,10 @@ pub(super) fn code_after_rows(code: u64) -> u64 {
         FailureCode::NotLeader as u64,
         FailureCode::LeadershipLost as u64,
     ];
-    match breaks.contains(&code) {
-        true => u64::from(rusqlite::ffi::SQLITE_ABORT.cast_unsigned()),
-        false => code,
+    if breaks.contains(&code) {
+        u64::from(rusqlite::ffi::SQLITE_ABORT.cast_unsigned())
+    } else {
+        code
     }
 }
 

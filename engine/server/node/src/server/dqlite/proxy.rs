@@ -103,9 +103,10 @@ impl ClientConnection {
 
     /// The first word of a connection with the same protocol version.
     fn version(&self) -> u64 {
-        match self.legacy {
-            true => PROTOCOL_LEGACY,
-            false => PROTOCOL_VERSION,
+        if self.legacy {
+            PROTOCOL_LEGACY
+        } else {
+            PROTOCOL_VERSION
         }
     }
 
@@ -145,9 +146,10 @@ impl ClientConnection {
         empty.map_err(std::io::Error::other)?;
         let mut response = vec![0; expected.len()];
         upstream.read_exact(&mut response).await?;
-        match response == expected {
-            true => Ok(()),
-            false => Err(std::io::Error::other("it rejected this node's credentials")),
+        if response == expected {
+            Ok(())
+        } else {
+            Err(std::io::Error::other("it rejected this node's credentials"))
         }
     }
 }

@@ -58,12 +58,13 @@ impl ClientConnection {
 
     fn log_position(&self) -> Response {
         let raft = self.shard.with_replica(Replica::consensus);
-        match raft.serving {
-            true => Response::Result {
+        if raft.serving {
+            Response::Result {
                 last_insert_rowid: raft.term.0.cast_signed(),
                 changes: raft.commit.0,
-            },
-            false => Response::failure(FailureCode::NotLeader, "not leader"),
+            }
+        } else {
+            Response::failure(FailureCode::NotLeader, "not leader")
         }
     }
 

@@ -137,9 +137,10 @@ impl ClientConnection {
             self.forwarding = None;
             let _ = reject_within(&mut self.stream, code, error.to_string(), time).await;
         }
-        let home = match continues && self.is_open {
-            true => Some(here),
-            false => self.home,
+        let home = if continues && self.is_open {
+            Some(here)
+        } else {
+            self.home
         };
         let restores = self.restores;
         let gateway = Rc::clone(&self.gateway);

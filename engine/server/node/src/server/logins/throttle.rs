@@ -83,13 +83,12 @@ impl Throttle {
         if !self.has_wrong_guesses(now) {
             self.wrong_guesses = 0;
         }
-        let may_check = match pause_after(self.wrong_guesses).is_zero() {
-            true => self.checking.len() < CHECKS_MAX,
-            false => {
-                !self.is_paused(now)
-                    && self.checking.is_empty()
-                    && self.next().is_none_or(|next| next == credentials)
-            }
+        let may_check = if pause_after(self.wrong_guesses).is_zero() {
+            self.checking.len() < CHECKS_MAX
+        } else {
+            !self.is_paused(now)
+                && self.checking.is_empty()
+                && self.next().is_none_or(|next| next == credentials)
         };
         if may_check {
             self.leave(credentials);

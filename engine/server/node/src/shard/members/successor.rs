@@ -42,9 +42,10 @@ impl Shard {
                 continue;
             };
             let origin = origin_of(hello.cluster);
-            let decision = match rejected.contains(&origin) {
-                true => Decision::Reject,
-                false => self.with_replica(|replica| replica.succession(fork)),
+            let decision = if rejected.contains(&origin) {
+                Decision::Reject
+            } else {
+                self.with_replica(|replica| replica.succession(fork))
             };
             self.act_on_successor(decision, &hello.address);
             if decision == Decision::Reject && rejected.insert(origin) {

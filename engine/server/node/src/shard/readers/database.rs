@@ -125,9 +125,10 @@ impl ReadDatabase {
 
     /// Removes the idle connections, unless closing them would run an extension's code.
     pub(super) fn take_idle_readers(&self) -> Vec<Spare> {
-        match self.handle.has_extensions() {
-            true => Vec::new(),
-            false => self.pool.remove_spares(),
+        if self.handle.has_extensions() {
+            Vec::new()
+        } else {
+            self.pool.remove_spares()
         }
     }
 

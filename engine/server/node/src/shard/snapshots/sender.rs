@@ -120,9 +120,10 @@ async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
         awaited: BTreeSet::new(),
     };
     let (id, base) = (transfer.head.id, transfer.head.base.index);
-    match transfer.head.overwrites {
-        true => info!("{to} may overwrite its files, to catch up from {base}"),
-        false => info!("{to} gets a snapshot up to {base}"),
+    if transfer.head.overwrites {
+        info!("{to} may overwrite its files, to catch up from {base}");
+    } else {
+        info!("{to} gets a snapshot up to {base}");
     }
     let databases = sender.sql.borrow().directory().to_owned();
     let of = executor::unblock(move || bytes_in(&databases)).await;

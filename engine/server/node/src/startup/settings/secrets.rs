@@ -14,9 +14,10 @@ const HIDDEN_VALUE: &str = "(redacted)";
 /// into the variable for its file, and messages quote paths.
 pub fn reject_key(value: &OsStr) -> Result<(), &'static str> {
     let text = value.to_string_lossy().to_ascii_uppercase();
-    match text.contains("PRIVATE KEY-----") || text.contains("AGE-SECRET-KEY-1") {
-        true => Err("contains a private key: save the key in a file, and pass the path"),
-        false => Ok(()),
+    if text.contains("PRIVATE KEY-----") || text.contains("AGE-SECRET-KEY-1") {
+        Err("contains a private key: save the key in a file, and pass the path")
+    } else {
+        Ok(())
     }
 }
 
@@ -36,9 +37,12 @@ impl fmt::Debug for WebhookSettings {
 impl fmt::Debug for BackupSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [destination, restore_from] = [&self.destination, &self.restore_from].map(|location| {
-            location.as_deref().map(|text| match text.contains('@') {
-                true => HIDDEN_VALUE,
-                false => text.split_once('?').map_or(text, |(place, _)| place),
+            location.as_deref().map(|text| {
+                if text.contains('@') {
+                    HIDDEN_VALUE
+                } else {
+                    text.split_once('?').map_or(text, |(place, _)| place)
+                }
             })
         });
         let key_file = self

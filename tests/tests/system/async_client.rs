@@ -140,7 +140,7 @@ fn a_user_has_only_its_permissions() {
         assert_eq!(denied.code(), rusqlite::ffi::SQLITE_AUTH, "{denied}");
         wait_until("the denial in the log", || {
             let log = nodes.words(0);
-            log.contains("reader from 127.0.0.1")
+            log.contains("\"reader\" from 127.0.0.1 is refused")
                 .then_some(())
                 .ok_or(log)
         });

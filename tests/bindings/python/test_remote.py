@@ -62,6 +62,16 @@ def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert ids(db) == []
 
 
+def test_an_interrupt_between_two_fetches_ends_a_stream(db: ringlite.Connection) -> None:
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200000)"
+    cursor = db.cursor(stream=True).execute(f"{numbers} SELECT i FROM n")
+    assert cursor.fetchone() == (1,)
+    db.interrupt()
+    with pytest.raises(ringlite.OperationalError, match="interrupted"):
+        cursor.fetchall()
+    assert ids(db) == []
+
+
 def test_a_begin_that_raises_leaves_no_transaction(
     db: ringlite.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:

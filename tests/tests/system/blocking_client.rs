@@ -86,6 +86,32 @@ fn a_cancelled_call_does_not_wait_for_a_frozen_leader() {
     assert!(waited < Duration::from_secs(10), "{waited:?}");
 }
 
+#[test]
+fn another_thread_ends_the_wait_for_a_leader() {
+    let (_directory, mut nodes) = start(&[]);
+    let mut session = connect(&nodes, || false);
+    nodes.kill(0);
+    let interrupter = session.interrupter();
+    let waiting = std::thread::spawn(move || rows(&mut session, "SELECT 1"));
+    while !waiting.is_finished() {
+        std::thread::sleep(Duration::from_millis(200));
+        interrupter.interrupt();
+    }
+    assert_eq!(waiting.join().unwrap(), Err(Error::interrupted()));
+}
+
+#[test]
+fn a_position_includes_the_last_write_and_needs_no_leader() {
+    let (_directory, mut nodes) = start(&[]);
+    let mut session = connect(&nodes, || false);
+    rows(&mut session, "CREATE TABLE t (a)").unwrap();
+    let mut other = nodes.leader();
+    other.open("app").unwrap();
+    other.query("SELECT * FROM t", &[]).unwrap();
+    nodes.kill(0);
+    assert_eq!(session.position().ok(), other.position());
+}
+
 /// A node with few descriptors.
 fn small_node(directory: &Path) -> Nodes {
     use std::os::unix::fs::PermissionsExt as _;

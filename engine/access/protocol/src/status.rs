@@ -111,7 +111,7 @@ impl std::fmt::Display for Build {
     }
 }
 
-/// The status of one shard on one node. [`ringlite_replica::Status`] has more on most fields.
+/// The status of one shard on one node. `ringlite::replica::Status` has more on most fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShardStatus {

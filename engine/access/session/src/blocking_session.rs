@@ -22,8 +22,8 @@ pub struct BlockingSession {
     session: Arc<ClientSession<BlockingDriver>>,
     /// Shared with its successors. Only a link to a target is kept for other sessions.
     lease: Option<Arc<Lease>>,
-    /// Whether its link was idle, and has had no request since.
-    is_login_unchecked: bool,
+    /// Whether it comes from [`BlockingSession::connect`], and has run nothing yet.
+    is_unused: bool,
 }
 
 /// Makes a link idle when its last session ends.
@@ -45,6 +45,7 @@ impl Interrupter {
     /// Does nothing if no statement is running.
     pub fn interrupt(&self) {
         if let Some(session) = self.0.upgrade() {
+            session.driver.cancel();
             session.interrupt();
             session.driver.flush();
         }
@@ -67,7 +68,7 @@ impl BlockingSession {
         Self {
             session: Arc::new(ClientSession::with_driver(driver, options, Settings::NONE)),
             lease: None,
-            is_login_unchecked: false,
+            is_unused: false,
         }
     }
 
@@ -81,7 +82,6 @@ impl BlockingSession {
         if let Some(driver) = idle::take(&target) {
             this = Self::with_driver(driver, client::OPTIONS);
             this.session.remote.create_on_first_use();
-            this.is_login_unchecked = true;
         } else {
             let cluster = target
                 .cluster()
@@ -91,6 +91,7 @@ impl BlockingSession {
         }
         let driver = Arc::clone(&this.session.driver);
         this.lease = Some(Arc::new(Lease(Arc::new(target), driver)));
+        this.is_unused = true;
         Ok(this)
     }
 
@@ -117,7 +118,7 @@ impl BlockingSession {
         Self {
             session: Arc::new(next),
             lease: self.lease.clone(),
-            is_login_unchecked: self.is_login_unchecked,
+            is_unused: self.is_unused,
         }
     }
 
@@ -184,16 +185,22 @@ impl BlockingSession {
     /// SQLite's, `NotLeader` if nothing was committed, and `OutcomeUnknown`.
     pub fn run(&mut self, work: &Work) -> Result<Reply> {
         let is_in_parents_transaction = self.session.driver.leave_parent() && self.in_transaction();
-        let is_login_unchecked = std::mem::take(&mut self.is_login_unchecked);
+        let is_unused = std::mem::take(&mut self.is_unused);
         match self.block_on(self.session.run(work)) {
             Err(Error::NotLeader { .. }) if is_in_parents_transaction => Err(Error::misuse(
                 ffi::SQLITE_ABORT_ROLLBACK,
                 "the transaction belongs to the process that forked this one: roll it back here, \
                  and begin a new one",
             )),
-            // A login ends when its password is set again, also to the same one.
-            Err(error) if is_login_unchecked && error.code() == ffi::SQLITE_AUTH => {
+            // The login of an idle link ends when its password is set again, also to the same one.
+            Err(error) if is_unused && error.code() == ffi::SQLITE_AUTH => {
                 self.session.driver.disconnect();
+                self.run(work)
+            }
+            // Nothing has depended on the database that was there before.
+            Err(Error::DatabaseGone { .. }) if is_unused => {
+                self.close();
+                self.session.remote.create_on_first_use();
                 self.run(work)
             }
             reply => reply,

@@ -34,12 +34,14 @@ struct Deadline {
     is_first_round: bool,
 }
 
-/// Tries `addresses` in order, repeatedly, until the deadline. `request` is LEADER or LEADER_OF.
+/// Tries `addresses` in order, repeatedly, until the deadline or a cancellation. `request` is
+/// LEADER or LEADER_OF.
 pub(super) fn find(
     addresses: &[String],
     request: &Request,
     settings: DialSettings<'_>,
     deadline: Instant,
+    is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Connection, ClientError> {
     let mut deadline = Deadline {
         at: deadline,
@@ -60,6 +62,7 @@ pub(super) fn find(
                     connection.set_timeout(settings.0.request_timeout)?;
                     return Ok(connection);
                 }
+                Ok(None) if is_cancelled() => return Err(ClientError::NoLeader { tried }),
                 Ok(None) if Instant::now() >= deadline.at => break,
                 Ok(None) => {}
                 // A retry would be throttled, and denied again.

@@ -223,7 +223,13 @@ impl Client {
         let connection = if self.leader_only {
             let deadline = deadline::after(self.options.find_leader_timeout);
             let settings = (&self.options, &self.transport);
-            leader::find(&self.addresses, &Request::Leader, settings, deadline)?
+            leader::find(
+                &self.addresses,
+                &Request::Leader,
+                settings,
+                deadline,
+                &|| false,
+            )?
         } else {
             let timeout = self.options.connect_timeout;
             let address = self.addresses.first().map_or("", String::as_str);
@@ -633,7 +639,7 @@ impl Client {
             _ => return false,
         }
         let settings = (&self.options, &self.transport);
-        match leader::find(&self.addresses, &request, settings, deadline) {
+        match leader::find(&self.addresses, &request, settings, deadline, &|| false) {
             Ok(connection) => {
                 self.use_connection(connection);
                 true

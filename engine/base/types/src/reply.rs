@@ -23,7 +23,7 @@ pub enum Reply {
     Executed(Executed),
     /// A batch of rows.
     Rows(RowBatch),
-    /// The results of the statements of a [`Batch`].
+    /// The results of the statements of a [`Batch`](crate::Batch).
     Batch {
         /// In the order of the statements, each with its duration.
         answers: Vec<(StatementResult, Nanoseconds)>,
@@ -39,7 +39,8 @@ pub enum Reply {
         /// Its id.
         id: NodeId,
     },
-    /// For [`Attempt::ResumeOnly`]: no attempt of the write has committed anything, or ever will.
+    /// For [`Attempt::ResumeOnly`](crate::Attempt::ResumeOnly): no attempt of the write has
+    /// committed anything, or ever will.
     NotCommitted,
     /// The outcome of a tagged write is unknown, and a retry would not reveal or complete it.
     Expired,
@@ -57,7 +58,7 @@ impl Reply {
         })
     }
 
-    /// The reply to [`Work::Execute`].
+    /// The reply to [`Work::Execute`](crate::Work::Execute).
     pub fn into_executed(self) -> Executed {
         match self {
             Self::Executed(executed) => executed,
@@ -65,7 +66,8 @@ impl Reply {
         }
     }
 
-    /// The reply to [`Work::Query`] or [`Work::Continue`].
+    /// The reply to [`Work::Query`](crate::Work::Query) or
+    /// [`Work::Continue`](crate::Work::Continue).
     pub fn into_rows(self) -> RowBatch {
         match self {
             Self::Rows(batch) => batch,
@@ -74,7 +76,7 @@ impl Reply {
     }
 }
 
-/// The result of a statement of a [`Batch`].
+/// The result of a statement of a [`Batch`](crate::Batch).
 #[derive(Clone, Debug, PartialEq)]
 pub enum StatementResult {
     /// It returned no rows.

@@ -42,7 +42,7 @@ pub enum Work {
     /// Runs statements of any kind in sequence, and returns a result for each.
     Batch(Batch),
     /// Runs statements whose commits are recorded. The replica creates this from a
-    /// [`Request::Write`].
+    /// request with a write id.
     Recorded(Box<RecordedWork>),
     /// Lets the caller borrow a connection that may write. The run then counts as being on another
     /// thread, and ends when the connection is returned.
@@ -100,7 +100,7 @@ impl Work {
     }
 }
 
-/// The work of an admitted [`Request::Write`].
+/// The work of an admitted request with a write id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecordedWork {
     /// The statements.

@@ -49,7 +49,7 @@ pub struct Connection {
 #[derive(Clone, Default)]
 pub struct Interrupter {
     statement: Arc<Mutex<Option<Interrupt>>>,
-    /// Interrupts a script or a series between two statements.
+    /// Interrupts a script or a series between two statements, and a stream between two batches.
     is_set: Arc<AtomicBool>,
 }
 
@@ -68,7 +68,7 @@ impl Interrupter {
         }
     }
 
-    /// Forgets earlier interrupts, at the start of a script or a series.
+    /// Forgets earlier interrupts, at the start of a script, a series or a stream.
     pub fn reset(&self) {
         self.is_set.store(false, Ordering::Relaxed);
     }
@@ -478,6 +478,6 @@ fn interrupted() -> Error {
     Error {
         kind: ErrorKind::Interrupted,
         code: ffi::SQLITE_INTERRUPT,
-        message: "the call was interrupted between two statements".into(),
+        message: "the call was interrupted".into(),
     }
 }

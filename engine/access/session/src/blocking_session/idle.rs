@@ -33,6 +33,10 @@ pub(super) fn take(target: &Target) -> Option<Arc<BlockingDriver>> {
         if driver.is_connected() {
             return Some(driver);
         }
+        if driver.is_inherited() {
+            // A daemon may have closed the descriptor, and reused its number.
+            std::mem::forget(driver);
+        }
     }
 }
 

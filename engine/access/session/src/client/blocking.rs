@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind, Write as _};
 use std::net::Shutdown;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -26,12 +26,14 @@ use super::silence::{Probe, Silence};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the caller wants its current call to stop.
-pub(crate) type IsCancelled = Box<dyn Fn() -> bool + Send + Sync>;
+pub(crate) type WantsStop = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// One thread at a time may wait on it. Any thread may flush it.
 pub(crate) struct BlockingDriver {
     cluster: Cluster,
-    is_cancelled: IsCancelled,
+    wants_stop: WantsStop,
+    /// Whether the current call is interrupted, by that function or by another thread.
+    is_cancelled: AtomicBool,
     socket: Mutex<Option<Arc<Socket>>>,
     /// The process that has drawn the write ids, and opened the socket.
     process: AtomicU32,
@@ -49,7 +51,6 @@ struct Socket {
 struct Wait {
     silence: Silence,
     polled_at: Instant,
-    is_cancelled: bool,
 }
 
 impl Wait {
@@ -58,22 +59,22 @@ impl Wait {
         Self {
             silence: Silence::since(now),
             polled_at: now,
-            is_cancelled: false,
         }
     }
 }
 
 impl BlockingDriver {
-    pub(crate) fn new(cluster: Cluster, is_cancelled: IsCancelled) -> Self {
+    pub(crate) fn new(cluster: Cluster, wants_stop: WantsStop) -> Self {
         Self {
             cluster,
-            is_cancelled,
+            wants_stop,
+            is_cancelled: AtomicBool::new(false),
             socket: Mutex::default(),
             process: AtomicU32::new(std::process::id()),
         }
     }
 
-    fn is_inherited(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         self.process.load(Ordering::Relaxed) != std::process::id()
     }
 
@@ -119,6 +120,7 @@ impl BlockingDriver {
     /// Runs a future of its sessions to its end. Call [`BlockingDriver::leave_parent`] first.
     /// `interrupt` is called for as long as the caller wants it to stop.
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>, interrupt: impl Fn()) -> T {
+        self.is_cancelled.store(false, Ordering::Relaxed);
         // A request on a link that the leader has closed meanwhile would have an unknown outcome.
         self.with_socket(Socket::receive_arrived);
         let mut future = pin!(future);
@@ -146,8 +148,7 @@ impl BlockingDriver {
         let now = Instant::now();
         if !has_received || now - wait.polled_at >= POLL_INTERVAL {
             wait.polled_at = now;
-            wait.is_cancelled |= (self.is_cancelled)();
-            if wait.is_cancelled {
+            if self.is_cancelled() {
                 interrupt();
                 socket.flush()?;
             }
@@ -159,12 +160,12 @@ impl BlockingDriver {
             let leader = &socket.link.leader;
             let probe = if self.cluster.is_alive(leader) || socket.stream.is_readable() {
                 Probe::Leads
-            } else if wait.is_cancelled {
+            } else if self.is_cancelled() {
                 return Err(io::Error::other(
                     "the leader does not respond to an interrupt",
                 ));
             } else {
-                self.cluster.probe(leader)
+                self.cluster.probe(leader, &|| self.is_cancelled())
             };
             wait.silence.note(probe, Instant::now())?;
         }
@@ -183,8 +184,20 @@ impl BlockingDriver {
         }
     }
 
+    /// Makes the current call give up on a leader that is silent or cannot be found.
+    pub(crate) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        if !self.is_cancelled.load(Ordering::Relaxed) && (self.wants_stop)() {
+            self.cancel();
+        }
+        self.is_cancelled.load(Ordering::Relaxed)
+    }
+
     fn check_cancellation(&self) -> Result<()> {
-        if (self.is_cancelled)() {
+        if self.is_cancelled() {
             return Err(Error::interrupted());
         }
         Ok(())
@@ -207,7 +220,9 @@ impl Driver for BlockingDriver {
             link,
             stream,
             inbox,
-        } = self.cluster.connect(Some(POLL_INTERVAL))?;
+        } = self
+            .cluster
+            .connect(Some(POLL_INTERVAL), &|| self.is_cancelled())?;
         let (inbox, outbox) = (Mutex::new(inbox), Mutex::default());
         *lock(&self.socket) = Some(Arc::new(Socket {
             link,

@@ -1,6 +1,5 @@
 //! What a client knows of its cluster: where to look for the leader, and the link to it.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -112,20 +111,17 @@ impl Cluster {
         self.last_link().filter(|last| last.link.is_open())
     }
 
-    /// A position that includes everything that its sessions have committed. A link reports only
-    /// indexes, so the rest is requested once for each link.
+    /// A position that includes everything that its sessions have committed. Only a leader of
+    /// version 0.4.0 has to be asked for it, once for each link.
     pub(crate) fn position(&self) -> Result<Position> {
-        let Some(link) = self.last_link() else {
-            return self.request_position();
-        };
-        let mut position = match link.position.get() {
-            Some(known) => *known,
-            None => {
-                let position = self.request_position()?;
-                *link.position.get_or_init(|| position)
-            }
-        };
-        position.index = position.index.max(link.index.load(Ordering::Relaxed));
+        let link = self.last_link();
+        if let Some(known) = link.as_ref().and_then(|link| link.newest_position()) {
+            return Ok(known);
+        }
+        let position = self.request_position()?;
+        if let Some(link) = link {
+            link.position.get_or_init(|| position);
+        }
         Ok(position)
     }
 
@@ -148,8 +144,13 @@ impl Cluster {
 
     /// Finds the leader and opens a link, which then gets the calls. A read of its stream waits for
     /// up to `read_timeout`.
-    pub(super) fn connect(&self, read_timeout: Option<Duration>) -> Result<NewLink> {
-        let opened = self.dial_link().map_err(|error| match error {
+    pub(super) fn connect(
+        &self,
+        read_timeout: Option<Duration>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<NewLink> {
+        let opened = self.dial_link(is_cancelled).map_err(|error| match error {
+            _ if is_cancelled() => Error::interrupted(),
             ClientError::Failure { .. } if error.is_not_leader() => {
                 Error::NotLeader { leader: None }
             }
@@ -169,6 +170,9 @@ impl Cluster {
             term: Term(opened.term),
             committed: LogIndex(opened.committed),
         });
+        if let Some(position) = opened.position {
+            link.start_at(position, self.last_link().as_deref());
+        }
         *lock(&self.members) = opened.members;
         *lock(&self.last_link) = Some(Arc::clone(&link));
         let stream = opened.stream;
@@ -188,16 +192,25 @@ impl Cluster {
         addresses
     }
 
-    fn dialer<'a>(&'a self, addresses: &'a [String], options: &'a ClientOptions) -> LinkDialer<'a> {
+    fn dialer<'a>(
+        &'a self,
+        addresses: &'a [String],
+        options: &'a ClientOptions,
+        is_cancelled: &'a dyn Fn() -> bool,
+    ) -> LinkDialer<'a> {
         LinkDialer {
             addresses,
             database: &self.database,
             options,
             transport: &self.transport,
+            is_cancelled,
         }
     }
 
-    fn dial_link(&self) -> std::result::Result<OpenedLink, ClientError> {
+    fn dial_link(
+        &self,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> std::result::Result<OpenedLink, ClientError> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let options = ClientOptions {
@@ -205,7 +218,10 @@ impl Cluster {
                 connect_timeout: CONNECT_TIMEOUT,
                 request_timeout: CONNECT_TIMEOUT,
             };
-            match self.dialer(&self.addresses(), &options).open() {
+            match self
+                .dialer(&self.addresses(), &options, is_cancelled)
+                .open()
+            {
                 Err(error)
                     if error.ends_session() && !error.is_final() && Instant::now() < deadline =>
                 {
@@ -229,7 +245,7 @@ impl Cluster {
     }
 
     /// Asks the nodes whether `leader` still leads.
-    pub(super) fn probe(&self, leader: &str) -> Probe {
+    pub(super) fn probe(&self, leader: &str, is_cancelled: &dyn Fn() -> bool) -> Probe {
         let addresses = self.addresses();
         let options = ClientOptions {
             // Each node may be silent, or name a leader that is.
@@ -237,7 +253,10 @@ impl Cluster {
             connect_timeout: PROBE_TIMEOUT,
             request_timeout: PROBE_TIMEOUT,
         };
-        match self.dialer(&addresses, &options).find_leader() {
+        match self
+            .dialer(&addresses, &options, is_cancelled)
+            .find_leader()
+        {
             Ok(found) if found == leader => Probe::Leads,
             Ok(_) => Probe::Replaced,
             Err(_) if self.is_alive(leader) => Probe::Leads,

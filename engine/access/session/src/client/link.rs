@@ -19,7 +19,7 @@ pub(crate) struct ClientLink {
     write_ids: WriteIds,
     sessions: AtomicU64,
     /// The highest index that a response has reported.
-    pub(super) index: AtomicU64,
+    index: AtomicU64,
     /// A position of its cluster and shard, which includes the commits of all earlier links.
     pub(super) position: OnceLock<Position>,
 }
@@ -34,6 +34,25 @@ impl ClientLink {
             index: AtomicU64::new(0),
             position: OnceLock::new(),
         }
+    }
+
+    /// A position that includes all commits of this link and of the earlier ones.
+    pub(super) fn newest_position(&self) -> Option<Position> {
+        let mut position = *self.position.get()?;
+        position.index = position.index.max(self.index.load(Ordering::Relaxed));
+        Some(position)
+    }
+
+    /// Takes the position in the handshake. That of a former leader may lack earlier commits.
+    pub(super) fn start_at(&self, mut position: Position, previous: Option<&Self>) {
+        match previous.map(Self::newest_position) {
+            Some(None) => return,
+            Some(Some(old)) if (old.cluster, old.shard) == (position.cluster, position.shard) => {
+                position.index = position.index.max(old.index);
+            }
+            _ => {}
+        }
+        self.position.get_or_init(|| position);
     }
 }
 

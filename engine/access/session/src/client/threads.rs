@@ -112,7 +112,7 @@ fn connect(cluster: &Arc<Cluster>) -> Result<()> {
         link,
         stream,
         inbox,
-    } = cluster.connect(None)?;
+    } = cluster.connect(None, &|| false)?;
     let reads = AtomicU64::new(0);
     let socket = Arc::new(Socket {
         link,
@@ -185,7 +185,7 @@ impl Socket {
                 return Ok(());
             }
             if had_calls && link.has_calls() && self.reads.load(Ordering::Relaxed) == reads {
-                let probe = cluster.probe(&self.link.leader);
+                let probe = cluster.probe(&self.link.leader, &|| false);
                 silence.note(probe, Instant::now())?;
             } else {
                 silence = Silence::since(Instant::now());

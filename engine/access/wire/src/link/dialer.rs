@@ -3,6 +3,7 @@
 use ringlite_os::deadline;
 use ringlite_os::tls::BlockingStream;
 use ringlite_os::transport::Transport;
+use ringlite_protocol::position::Position;
 use ringlite_protocol::{Request, Response, SessionRequest};
 
 use crate::connection::Connection;
@@ -23,10 +24,12 @@ pub struct OpenedLink {
     pub term: u64,
     /// An index that is committed.
     pub committed: u64,
+    /// The position of that index. Version 0.4.0 does not report it.
+    pub position: Option<Position>,
 }
 
 /// The nodes of a cluster, and how to reach them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct LinkDialer<'a> {
     /// They are tried in order.
     pub addresses: &'a [String],
@@ -36,6 +39,8 @@ pub struct LinkDialer<'a> {
     pub options: &'a ClientOptions,
     /// Plain TCP or TLS, and the login.
     pub transport: &'a Transport,
+    /// Polled between two nodes. The search ends if it is true.
+    pub is_cancelled: &'a dyn Fn() -> bool,
 }
 
 impl LinkDialer<'_> {
@@ -69,6 +74,7 @@ impl LinkDialer<'_> {
             other => return Err(leader::unexpected(connection.address(), "RESULT", &other)),
         };
         let address = connection.address().to_owned();
+        let position = connection.trailer.map(|trailer| trailer.position);
         let (stream, unread) = connection.into_stream();
         Ok(OpenedLink {
             stream,
@@ -77,6 +83,7 @@ impl LinkDialer<'_> {
             members,
             term,
             committed,
+            position,
         })
     }
 
@@ -85,7 +92,13 @@ impl LinkDialer<'_> {
         let deadline = deadline::after(self.options.find_leader_timeout);
         let settings = (self.options, self.transport);
         let request = Request::LeaderOf { database };
-        leader::find(self.addresses, &request, settings, deadline)
+        leader::find(
+            self.addresses,
+            &request,
+            settings,
+            deadline,
+            self.is_cancelled,
+        )
     }
 }
 

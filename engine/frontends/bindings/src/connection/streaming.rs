@@ -30,6 +30,7 @@ impl Connection {
     ) -> Result<RowBatch> {
         check_count(text, &values)?;
         self.end_stream(waiting);
+        self.interrupter.reset();
         let mut stream = Stream::InCallersTransaction;
         if !self.in_transaction() {
             self.privately(|this| this.control("BEGIN DEFERRED", waiting))?;
@@ -48,6 +49,9 @@ impl Connection {
     /// Those of [`Connection::query`]. Also fails if no stream is open.
     pub fn next_rows(&mut self, waiting: &mut Waiting) -> Result<RowBatch> {
         let ended = || Error::misuse("the query has ended: run it again");
+        if self.stream.is_some() {
+            (self.interrupter.check()).inspect_err(|_| self.end_stream(waiting))?;
+        }
         let stream = self.stream.take().ok_or_else(ended)?;
         self.fetch(stream, Work::Continue, waiting)
     }

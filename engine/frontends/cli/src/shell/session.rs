@@ -21,6 +21,7 @@ use crate::output::Format;
 use crate::results::{ResultPrinter, Style};
 
 const BATCH_BYTES: usize = 256 << 10;
+const BATCHES_AHEAD_MAX: usize = 64;
 
 /// What a statement has printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,24 +178,54 @@ impl Session {
         {
             *limit = RowLimit::Batches { bytes: BATCH_BYTES };
         }
-        loop {
-            let batch = self.call(&work)?.into_rows();
-            if batch.complete {
-                return take(batch);
-            }
-            let taken = take(batch).and_then(|()| {
-                if self.stop.cancels_request() {
+        let first = self.call(&work)?.into_rows();
+        if first.complete {
+            return take(first);
+        }
+        let taken = self.take_batches(first, take);
+        if taken.is_err() {
+            // If this fails, the query has ended already.
+            drop(self.call(&Work::Interrupt));
+        }
+        taken
+    }
+
+    /// Another thread fetches the batches ahead, so that a result of a few megabytes releases its
+    /// snapshot while a pager holds up the output.
+    fn take_batches(
+        &mut self,
+        first: RowBatch,
+        mut take: impl FnMut(RowBatch) -> Result<(), StatementError>,
+    ) -> Result<(), StatementError> {
+        let Server::Leader(session) = &mut self.server else {
+            unreachable!("a weak read has one batch");
+        };
+        let (interrupter, stop) = (session.interrupter(), &self.stop);
+        let (fetched, batches) = flume::bounded(BATCHES_AHEAD_MAX);
+        std::thread::scope(|threads| {
+            let fetching = threads.spawn(move || {
+                loop {
+                    let batch = call(session, &Work::Continue)?.into_rows();
+                    let is_last = batch.complete;
+                    if fetched.send(batch).is_err() || is_last {
+                        return Ok(());
+                    }
+                }
+            });
+            let taken = std::iter::once(first).chain(batches).try_for_each(|batch| {
+                if stop.cancels_request() {
                     return Err(StatementError::Failed(failure(&Error::interrupted())));
                 }
-                Ok(())
+                take(batch)
             });
-            if taken.is_err() {
-                // If this fails, the query has ended with its session.
-                drop(self.call(&Work::Interrupt));
-                return taken;
+            if taken.is_err() && !fetching.is_finished() {
+                interrupter.interrupt();
             }
-            work = Work::Continue;
-        }
+            match fetching.join().expect("it does not panic") {
+                Err(loss @ StatementError::RolledBack(_)) => Err(loss),
+                fetched => taken.and(fetched),
+            }
+        })
     }
 
     /// Runs statements that return no rows, as a step of a longer operation. Ctrl-C cancels or
@@ -210,21 +241,10 @@ impl Session {
     }
 
     fn call(&mut self, work: &Work) -> Result<Reply, StatementError> {
-        let Server::Leader(session) = &mut self.server else {
-            return Err(StatementError::Failed(failure(&Error::LeaderRequired)));
-        };
-        let was_open = session.in_transaction();
-        session.run(work).map_err(|error| {
-            let cause = failure(&error);
-            match error {
-                Error::OutcomeUnknown => StatementError::OutcomeUnknown(cause),
-                _ if was_open && !session.in_transaction() => StatementError::RolledBack(cause),
-                Error::NotLeader { .. } if *work == Work::Continue => {
-                    StatementError::Incomplete(cause)
-                }
-                _ => StatementError::Failed(cause),
-            }
-        })
+        match &mut self.server {
+            Server::Leader(session) => call(session, work),
+            Server::Reader(_) => Err(StatementError::Failed(failure(&Error::LeaderRequired))),
+        }
     }
 
     /// Ends the open transaction after a failure, which is what is told. If this fails too, the
@@ -260,6 +280,20 @@ impl Session {
             session.reset();
         }
     }
+}
+
+/// Runs work, and says what an error means for the statement and its transaction.
+fn call(session: &mut BlockingSession, work: &Work) -> Result<Reply, StatementError> {
+    let was_open = session.in_transaction();
+    session.run(work).map_err(|error| {
+        let cause = failure(&error);
+        match error {
+            Error::OutcomeUnknown => StatementError::OutcomeUnknown(cause),
+            _ if was_open && !session.in_transaction() => StatementError::RolledBack(cause),
+            Error::NotLeader { .. } if *work == Work::Continue => StatementError::Incomplete(cause),
+            _ => StatementError::Failed(cause),
+        }
+    })
 }
 
 #[cfg(test)]

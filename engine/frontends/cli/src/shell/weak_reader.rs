@@ -42,7 +42,8 @@ impl WeakReader {
             match question(&mut self.client) {
                 // At this level it is about this node, and no other one is asked.
                 Err(error)
-                    if error.is_not_leader() && matches!(self.level, ReadLevel::Local { .. }) =>
+                    if matches!(self.level, ReadLevel::Local { .. })
+                        && !matches!(error, ClientError::NotConnected { .. }) =>
                 {
                     return Err(error);
                 }

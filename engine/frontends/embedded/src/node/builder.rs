@@ -371,10 +371,9 @@ impl NodeBuilder {
         self.cores([core])
     }
 
-    /// Sets the CPU cores to pin the shards to, assigned round-robin. The default is
-    /// [`cores`](ringlite_runtime::machine::cores::cores), where several nodes on one machine start
-    /// with different cores. Long-running statements and reader threads use the remaining cores, if
-    /// there are any.
+    /// Sets the CPU cores to pin the shards to, assigned round-robin. By default, several nodes on
+    /// one machine start with different cores. Long-running statements and reader threads use the
+    /// remaining cores, if there are any.
     #[must_use]
     pub fn cores(mut self, cores: impl IntoIterator<Item = usize>) -> Self {
         self.0.cores = cores.into_iter().collect();

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ fn on_node(directory: &Path) -> (Node, Session) {
 /// A node with a table `t`, which clients reach through a proxy.
 struct Proxied {
     loses_response: Arc<AtomicBool>,
+    /// Of all responses.
+    received_bytes: Arc<AtomicUsize>,
     _node: Node,
     _directory: TempDir,
 }
@@ -53,25 +55,28 @@ impl Proxied {
         let builder = Node::builder(directory.path()).listen(&address);
         let node = builder.advertise_address(&public).start().unwrap();
         let loses_response = Arc::<AtomicBool>::default();
-        let loses = Arc::clone(&loses_response);
+        let received_bytes = Arc::<AtomicUsize>::default();
+        let (loses, received) = (Arc::clone(&loses_response), Arc::clone(&received_bytes));
         thread::spawn(move || {
             for (number, client) in proxy.incoming().enumerate() {
                 let (client, server) = (client.unwrap(), TcpStream::connect(&address).unwrap());
                 let requests = (client.try_clone().unwrap(), server.try_clone().unwrap());
-                thread::spawn(move || pass(&requests.0, &requests.1, &AtomicBool::new(false)));
+                thread::spawn(move || pass(&requests.0, &requests.1, &false.into(), &0.into()));
                 // The first connection is the shell's link. Later ones may only probe the leader.
                 let loses = if number == 0 {
                     Arc::clone(&loses)
                 } else {
                     Arc::default()
                 };
-                thread::spawn(move || pass(&server, &client, &loses));
+                let received = Arc::clone(&received);
+                thread::spawn(move || pass(&server, &client, &loses, &received));
             }
         });
         let mut session = open(public);
         session.execute("CREATE TABLE t (a)").unwrap();
         let this = Self {
             loses_response,
+            received_bytes,
             _node: node,
             _directory: directory,
         };
@@ -88,12 +93,13 @@ impl Proxied {
     }
 }
 
-fn pass(mut from: &TcpStream, mut to: &TcpStream, breaks: &AtomicBool) {
+fn pass(mut from: &TcpStream, mut to: &TcpStream, breaks: &AtomicBool, passed: &AtomicUsize) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read @ 1..) = from.read(&mut buffer) {
         if breaks.swap(false, Ordering::Relaxed) || to.write_all(&buffer[..read]).is_err() {
             break;
         }
+        passed.fetch_add(read, Ordering::Relaxed);
     }
     drop(to.shutdown(Shutdown::Both));
 }
@@ -144,6 +150,28 @@ fn rows_are_not_printed_twice() {
         matches!(result, Err(StatementError::Incomplete(_))),
         "{result:?}"
     );
+}
+
+#[test]
+fn a_result_is_fetched_while_its_output_waits() {
+    let (proxied, mut session) = Proxied::start();
+    let (mut count, sql) = (
+        0,
+        format!("{COUNTING} SELECT zeroblob(100) FROM n LIMIT 20000"),
+    );
+    let taken = session.query_each(&sql, &[], |batch| {
+        let deadline = std::time::Instant::now() + Duration::from_secs(60);
+        while proxied.received_bytes.load(Ordering::Relaxed) < 2_000_000 {
+            assert!(
+                std::time::Instant::now() < deadline,
+                "the rest is not fetched"
+            );
+            thread::sleep(Duration::from_millis(5));
+        }
+        count += batch.rows.len();
+        Ok(())
+    });
+    assert_eq!(taken.map(|()| count).unwrap(), 20_000);
 }
 
 #[test]

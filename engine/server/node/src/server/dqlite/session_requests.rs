@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use ringlite_protocol::{FailureCode, Response, SessionRequest};
+use ringlite_protocol::{FailureCode, Response, SessionRequest, Trailer};
 use ringlite_raft::NodeId;
 use ringlite_replica::Replica;
 
@@ -48,10 +48,18 @@ impl ClientConnection {
         Ok(Some(Ended::Left))
     }
 
-    /// A client has no log, so the response gives it what its write ids need.
+    /// A client has no log, so the response gives it what its write ids and positions need.
     async fn serve_client_link(&mut self) -> std::io::Result<Option<Ended>> {
         match self.log_position() {
-            position @ Response::Result { .. } => self.serve_link(None, position).await,
+            response @ Response::Result {
+                changes: committed, ..
+            } => {
+                self.trailer = Some(Trailer {
+                    position: self.shard.handle().positions.at(committed),
+                    has_state: false,
+                });
+                self.serve_link(None, response).await
+            }
             failure => self.write(failure).await.map(|()| None),
         }
     }

@@ -9,7 +9,9 @@ use ringlite_protocol::{Request, Response, SessionRequest};
 use ringlite_session::{BlockingSession, Cluster};
 use ringlite_tests::nodes::Nodes;
 use ringlite_tests::raw::{Answer, RawConnection};
-use ringlite_types::{Attempt, LogIndex, LogPosition, SessionOptions, Term, Work, WriteIds};
+use ringlite_types::{
+    Attempt, LogIndex, LogPosition, RowLimit, SessionOptions, Source, Term, Work, WriteIds,
+};
 use rustix::process::Signal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -67,6 +69,29 @@ fn a_read_may_be_larger_than_the_memory_for_requests() {
     assert_eq!(
         rows(&mut session, "SELECT 7").unwrap(),
         [[Value::Integer(7)]]
+    );
+}
+
+#[test]
+fn a_batch_that_nobody_wants_delays_no_statement_and_ends_no_transaction() {
+    let (_directory, nodes) = start(&["--statement-timeout", "0"]);
+    let mut session = connect(&nodes, || false);
+    for sql in ["CREATE TABLE t (a)", "BEGIN", "INSERT INTO t VALUES (1)"] {
+        rows(&mut session, sql).unwrap();
+    }
+    // Its second batch never ends.
+    let source = Source::text(
+        format!("{NUMBERS} SELECT zeroblob(600) FROM n WHERE i < 4"),
+        Vec::new(),
+    );
+    let limit = RowLimit::Batches { bytes: 1000 };
+    let first = session.run(&Work::Query { source, limit }).unwrap();
+    assert!(!first.into_rows().complete);
+    session.run(&Work::Interrupt).unwrap();
+    rows(&mut session, "COMMIT").unwrap();
+    assert_eq!(
+        rows(&mut session, "SELECT a FROM t").unwrap(),
+        [[Value::Integer(1)]]
     );
 }
 

@@ -9,6 +9,7 @@
 
 mod frame;
 pub mod messages;
+mod reply;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 pub use frame::InvalidFrame;
+pub use reply::ReplyDecoder;
 use ringlite_os::lock;
 use state::State;
 

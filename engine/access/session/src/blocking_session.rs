@@ -4,6 +4,7 @@
 mod idle;
 
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 
 use ringlite_protocol::position::Position;
 use ringlite_types::pragmas::Settings;
@@ -14,7 +15,7 @@ use crate::calls::Calls;
 use crate::client::blocking::BlockingDriver;
 use crate::client::{self, ClientSession, Cluster, Driver as _};
 use crate::connect_error::connect_error;
-use crate::exclusive::ExclusiveSession as _;
+use crate::exclusive::{ExclusiveSession as _, Replying};
 use crate::target::Target;
 
 /// A session that one thread uses at a time. Dropping it rolls back its transaction.
@@ -24,6 +25,8 @@ pub struct BlockingSession {
     lease: Option<Arc<Lease>>,
     /// Whether it comes from [`BlockingSession::connect`], and has run nothing yet.
     is_unused: bool,
+    /// The call for the next rows of the open query, which the leader reads meanwhile.
+    next_batch: Option<Replying<'static>>,
 }
 
 /// Makes a link idle when its last session ends.
@@ -69,6 +72,7 @@ impl BlockingSession {
             session: Arc::new(ClientSession::with_driver(driver, options, Settings::NONE)),
             lease: None,
             is_unused: false,
+            next_batch: None,
         }
     }
 
@@ -119,6 +123,7 @@ impl BlockingSession {
             session: Arc::new(next),
             lease: self.lease.clone(),
             is_unused: self.is_unused,
+            next_batch: None,
         }
     }
 
@@ -158,12 +163,14 @@ impl BlockingSession {
 
     /// Ends the session on the leader. The next call opens another, as after a leader change.
     pub fn close(&mut self) {
+        self.discard_next_batch();
         self.session.remote.close();
         self.session.driver.flush();
     }
 
     /// See [`ClientSession::reset`].
     pub fn reset(&mut self) {
+        self.discard_next_batch();
         self.session.reset();
         self.session.driver.flush();
     }
@@ -186,7 +193,17 @@ impl BlockingSession {
     pub fn run(&mut self, work: &Work) -> Result<Reply> {
         let is_in_parents_transaction = self.session.driver.leave_parent() && self.in_transaction();
         let is_unused = std::mem::take(&mut self.is_unused);
-        match self.block_on(self.session.run(work)) {
+        let reply = match self.next_batch.take_if(|_| *work == Work::Continue) {
+            Some(next_batch) => self.block_on(next_batch),
+            None => {
+                self.discard_next_batch();
+                self.block_on(self.session.run(work))
+            }
+        };
+        if matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete) {
+            self.request_next_batch();
+        }
+        match reply {
             Err(Error::NotLeader { .. }) if is_in_parents_transaction => Err(Error::misuse(
                 ffi::SQLITE_ABORT_ROLLBACK,
                 "the transaction belongs to the process that forked this one: roll it back here, \
@@ -204,6 +221,24 @@ impl BlockingSession {
                 self.run(work)
             }
             reply => reply,
+        }
+    }
+
+    fn request_next_batch(&mut self) {
+        let session = Arc::clone(&self.session);
+        let mut call: Replying<'_> = Box::pin(async move { session.run(&Work::Continue).await });
+        // The first poll queues the request.
+        if let Poll::Ready(reply) = call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            call = Box::pin(std::future::ready(reply));
+        }
+        self.next_batch = Some(call);
+        self.session.driver.flush();
+    }
+
+    /// The next call must not wait for rows that nobody wants.
+    fn discard_next_batch(&mut self) {
+        if self.next_batch.take().is_some() {
+            self.session.remote.interrupt();
         }
     }
 

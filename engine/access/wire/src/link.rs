@@ -9,4 +9,4 @@ mod socket;
 pub use dialer::{LinkDialer, OpenedLink};
 pub use end::LinkEnd;
 pub use session::{Forwarded, Job, LinkFailure, LinkReply, LinkSession, RunOptions};
-pub use socket::configure_socket;
+pub use socket::{limit_silence, limit_unsent_bytes};

@@ -79,7 +79,7 @@ use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
 use schemas::SessionDatabase;
 pub use scouts::WaitingWrite;
-pub use session::{ExpectedParameters, managed_transaction_error};
+pub use session::{CACHED_TEXT_BYTES_MAX, ExpectedParameters, managed_transaction_error};
 use session::{IdleSession, Pool, Session, SqlSession};
 pub use verb::Verb;
 pub use watch::RunLimits;

@@ -62,6 +62,7 @@ use ringlite_replica::request::{ConnectionState, Outcome};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Error, RecordedWork, Reply, SessionCounts, Work};
 use rusqlite::ffi;
+pub use statement_cache::CACHED_TEXT_BYTES_MAX;
 use statement_cache::Statements;
 pub(super) use value::Session;
 

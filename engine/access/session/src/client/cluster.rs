@@ -9,7 +9,7 @@ use ringlite_os::tls::BlockingStream;
 use ringlite_os::transport::Transport;
 use ringlite_protocol::position::Position;
 use ringlite_types::{Error, LogIndex, LogPosition, Result, SessionOptions, Term, WriteIds};
-use ringlite_wire::link::{LinkDialer, OpenedLink, configure_socket};
+use ringlite_wire::link::{LinkDialer, OpenedLink, limit_silence, limit_unsent_bytes};
 use ringlite_wire::{Client, ClientError, ClientOptions};
 use rusqlite::ffi;
 
@@ -158,7 +158,8 @@ impl Cluster {
         })?;
         let link = Arc::new(ClientLink::new(opened.address, self.write_ids.clone()));
         let socket = opened.stream.socket();
-        let inbox = configure_socket(socket)
+        let inbox = limit_unsent_bytes(socket)
+            .and_then(|()| limit_silence(socket))
             .and_then(|()| socket.set_read_timeout(read_timeout))
             .and_then(|()| socket.set_write_timeout(None))
             .and_then(|()| Inbox::new(&link.link, opened.unread))

@@ -13,14 +13,22 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sets the options of a link's socket, on either end.
+/// Lets new messages overtake large ones. Both ends of a link set this.
 ///
 /// # Errors
-/// The kernel rejects one.
-pub fn configure_socket(socket: &impl AsFd) -> Result<()> {
+/// The kernel rejects the option.
+pub fn limit_unsent_bytes(socket: &impl AsFd) -> Result<()> {
+    ignore_unless_tcp(SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX))
+}
+
+/// Ends the connection if its other end is silent, or reads nothing, for 10 s. A leader does not
+/// set this for a client, which may leave a batch of rows unread for long.
+///
+/// # Errors
+/// The kernel rejects an option.
+pub fn limit_silence(socket: &impl AsFd) -> Result<()> {
     let socket = SockRef::from(socket);
     let configure = || {
-        socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
         socket.set_tcp_user_timeout(Some(SILENCE_TIME_MAX))?;
         let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL);
         socket.set_tcp_keepalive(&probes.with_interval(PROBE_INTERVAL))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringlite_sql::CACHED_TEXT_BYTES_MAX;
 use ringlite_syntax::literal::quoted;
 use ringlite_types::Value;
 
@@ -15,6 +16,8 @@ use crate::shell::{Session, StatementError, unless_rolled_back};
 /// longer, and be no faster.
 const VALUES: usize = 4096;
 const BYTES: usize = 512 << 10;
+/// Fewer rows of a very wide table would cost more in round trips than a cached statement saves.
+const ROWS_MIN: usize = 16;
 
 const SAVEPOINT: &str = "ringlite_import";
 const ROWS_SAVEPOINT: &str = "ringlite_rows";
@@ -188,7 +191,10 @@ impl Writer<'_> {
         self.bytes += row.iter().map(bytes).sum::<usize>();
         self.values.append(row);
         self.lines.push(line);
-        if self.values.len() >= VALUES || self.bytes >= BYTES {
+        // With another row, the leader would no longer cache the statement.
+        let sql_bytes = self.insert.len() + (self.lines.len() + 1) * (2 * self.width + 2);
+        let is_long = self.lines.len() >= ROWS_MIN && sql_bytes > CACHED_TEXT_BYTES_MAX;
+        if is_long || self.values.len() >= VALUES || self.bytes >= BYTES {
             self.send()
         } else {
             Ok(())
@@ -227,7 +233,7 @@ impl Writer<'_> {
         self.statement.take_if(|(known, _)| *known != row_count);
         let (_, sql) = self.statement.get_or_insert_with(|| {
             let row = format!("({})", vec!["?"; self.width].join(","));
-            let sql = format!("{}{}", self.insert, vec![row; row_count].join(", "));
+            let sql = format!("{}{}", self.insert, vec![row; row_count].join(","));
             (row_count, sql.into())
         });
         let done = self

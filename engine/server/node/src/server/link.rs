@@ -17,6 +17,7 @@ use ringlite_runtime::executor;
 use ringlite_runtime::stream::Stream;
 use ringlite_sql::memory::{Exhausted, Reservation};
 use ringlite_types::{Account, Error};
+use ringlite_wire::link::limit_silence;
 use session::SessionQueue;
 
 use super::Gateway;
@@ -107,6 +108,9 @@ pub(super) async fn serve(
     stream: &Stream,
     unread: &[u8],
 ) -> std::io::Result<()> {
+    if follower.id.is_some() {
+        limit_silence(stream)?;
+    }
     let (follower, link) = (Rc::new(follower), Link::new(Side::Leader));
     let links = &follower.gateway.links;
     let key = links.next_key.replace(links.next_key.get() + 1);

@@ -24,7 +24,7 @@ const PREPARED_MAX: Limits = Limits {
 };
 /// A longer text is not cached unless it is prepared: an application that puts its values into the
 /// SQL does not send the same text again.
-const TEXT_BYTES_MAX: usize = 8 << 10;
+pub const CACHED_TEXT_BYTES_MAX: usize = 8 << 10;
 
 /// How a client has passed a statement. Texts that are sent once must not evict prepared ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Statements {
     /// Takes the first statement of exactly this text, which starts at `from` in its script.
     pub(super) fn take(&mut self, origin: Origin, text: &str, from: usize) -> Option<Ready> {
         let (key, entry) = match origin {
-            Origin::Text if from + text.len() > TEXT_BYTES_MAX => return None,
+            Origin::Text if from + text.len() > CACHED_TEXT_BYTES_MAX => return None,
             Origin::Text => self.texts.take(text)?,
             Origin::Prepared => self.prepared.take(text)?,
         };
@@ -137,7 +137,7 @@ impl Statements {
         from: usize,
     ) -> Ready {
         let key = match origin {
-            Origin::Text => (from + text.len() <= TEXT_BYTES_MAX).then_some(text),
+            Origin::Text => (from + text.len() <= CACHED_TEXT_BYTES_MAX).then_some(text),
             Origin::Prepared => Some(&text[..length]),
         };
         self.ready(origin, key.map(Arc::from), (statement, length), from)

@@ -30,7 +30,9 @@ use crate::server::large_messages::{self, convert};
 use crate::shard::pending_requests::Pending;
 
 /// The size of the batches in which a result is streamed.
-const BATCH_BYTES: usize = 256 << 10;
+const STREAMED_BATCH_BYTES: usize = 64 << 10;
+/// The largest batch that a caller can ask for.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 const QUEUED_ITEM_BYTES: usize = 64 << 10;
 /// More than a session has attached databases and PRAGMAs.
 const SETUP_STATEMENTS_MAX: usize = 256;
@@ -325,9 +327,11 @@ impl Session {
                 _ => None,
             };
             *limit = match *limit {
-                _ if streamed_bytes_max.is_some() => RowLimit::Batches { bytes: BATCH_BYTES },
+                _ if streamed_bytes_max.is_some() => RowLimit::Batches {
+                    bytes: STREAMED_BATCH_BYTES,
+                },
                 RowLimit::Batches { bytes } => RowLimit::Batches {
-                    bytes: bytes.min(BATCH_BYTES),
+                    bytes: bytes.min(BATCH_BYTES_MAX),
                 },
                 RowLimit::Whole { bytes_max } => RowLimit::Whole {
                     bytes_max: bytes_max.min(gathered_bytes_max()),

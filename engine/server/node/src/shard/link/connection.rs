@@ -17,7 +17,7 @@ use ringlite_runtime::executor::{self, with_timeout};
 use ringlite_runtime::stream;
 use ringlite_runtime::stream::Stream;
 use ringlite_types::{Error, NodeAddress};
-use ringlite_wire::link::LinkEnd;
+use ringlite_wire::link::{LinkEnd, limit_silence};
 
 use super::transport;
 use crate::shard::leadership::{FORMER_LEADER_TIME_MAX, Leadership};
@@ -100,6 +100,7 @@ impl Connection {
         let served = async {
             let stream = stream::connect(&dialer.transport, &self.leader.address, CONNECT_TIME_MAX);
             let stream = stream.await?;
+            limit_silence(&stream)?;
             let verdict = with_timeout(CONNECT_TIME_MAX, handshake(&stream, dialer)).await?;
             match self.verdict.get_or_init(|| verdict) {
                 Verdict::Accepted => transport::exchange(&self.link, &stream, &[], drop).await,

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use futures_lite::{AsyncReadExt as _, FutureExt as _};
 use ringlite_protocol::link::{Call, Link};
 use ringlite_runtime::stream::Stream;
-use ringlite_wire::link::configure_socket;
+use ringlite_wire::link::limit_unsent_bytes;
 
 /// Larger than a frame.
 const READ_BYTES: usize = 64 << 10;
@@ -18,7 +18,7 @@ pub(crate) async fn exchange(
     unread: &[u8],
     accept: impl FnMut(Call),
 ) -> Result<()> {
-    configure_socket(stream)?;
+    limit_unsent_bytes(stream)?;
     stream.set_write_timeout(None);
     let send = async {
         let mut buffer = Vec::new();

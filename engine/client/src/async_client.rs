@@ -7,15 +7,12 @@ use std::task::{Context, Poll};
 use futures_lite::Stream;
 use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
-use ringlite_session::{ClientSession, Cluster, ExclusiveSession as _};
-use ringlite_syntax::statement_text::is_single_read;
-use ringlite_types::{Error, Executed, Reply, Result, RowLimit, Source, Work};
+use ringlite_session::{ClientSession, Cluster, ExclusiveSession as _, batched_query};
+use ringlite_types::{Error, Executed, Reply, Result, Work};
 use serde::de::DeserializeOwned;
 
 use crate::params::Params;
 use crate::rows::Rows;
-
-const BATCH_BYTES: usize = 256 << 10;
 
 /// A session on a database of a running cluster. It works with any async runtime.
 ///
@@ -148,14 +145,7 @@ impl AsyncClient {
     /// [`AsyncClient::query`], and `Error::NotLeader` if the leader changes after its first batch.
     pub fn query_stream(&mut self, sql: &str, parameters: impl Params) -> Result<RowStream<'_>> {
         let values = parameters.into_given()?.in_order_of(sql)?;
-        let work = if is_single_read(sql) {
-            Work::Query {
-                source: Source::text(sql, values),
-                limit: RowLimit::Batches { bytes: BATCH_BYTES },
-            }
-        } else {
-            Work::query(sql, values)
-        };
+        let work = batched_query(sql, values);
         let client = &*self.0;
         let batches = futures_lite::stream::try_unfold(Some(work), move |work| async move {
             let Some(work) = work else { return Ok(None) };

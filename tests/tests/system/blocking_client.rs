@@ -28,7 +28,7 @@ fn connect(
 }
 
 fn rows(session: &mut BlockingSession, sql: &str) -> Result<Vec<Vec<Value>>, Error> {
-    Ok(session.run(&Work::query(sql, Vec::new()))?.into_rows().rows)
+    Ok(session.query(sql, Vec::new())?.rows)
 }
 
 fn start(arguments: &[&str]) -> (tempfile::TempDir, Nodes) {

@@ -9,7 +9,6 @@
 
 mod frame;
 pub mod messages;
-mod reply;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -21,7 +20,6 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 pub use frame::InvalidFrame;
-pub use reply::ReplyDecoder;
 use ringlite_os::lock;
 use state::State;
 

@@ -8,7 +8,9 @@ use std::task::{Context, Poll, Waker};
 
 use ringlite_protocol::position::Position;
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
+use ringlite_types::{
+    Error, RESULT_BYTES_MAX, Reply, Result, RowBatch, SessionOptions, Value, Work,
+};
 use rusqlite::ffi;
 
 use crate::calls::Calls;
@@ -16,7 +18,11 @@ use crate::client::blocking::BlockingDriver;
 use crate::client::{self, ClientSession, Cluster, Driver as _};
 use crate::connect_error::connect_error;
 use crate::exclusive::{ExclusiveSession as _, Replying};
+use crate::scope::batched_query;
 use crate::target::Target;
+
+/// How often a read runs again, if its leader is lost between two batches.
+const RESTARTS_MAX: usize = 3;
 
 /// A session that one thread uses at a time. Dropping it rolls back its transaction.
 pub struct BlockingSession {
@@ -224,7 +230,53 @@ impl BlockingSession {
         }
     }
 
+    /// Runs a statement, and returns all its rows. Those of a read come in batches, so they need
+    /// little of the leader's memory, and it produces them while they are decoded here.
+    ///
+    /// # Errors
+    /// Those of [`BlockingSession::run`]. Also fails if the rows exceed [`RESULT_BYTES_MAX`].
+    pub fn query(&mut self, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
+        let work = batched_query(sql, parameters);
+        let mut restarts_left = if self.in_transaction() {
+            0
+        } else {
+            RESTARTS_MAX
+        };
+        loop {
+            let first = self.run(&work)?.into_rows();
+            match self.gather(first) {
+                // The next leader runs it from the start.
+                Err(Error::NotLeader { .. }) if restarts_left > 0 => restarts_left -= 1,
+                all => return all,
+            }
+        }
+    }
+
+    fn gather(&mut self, mut all: RowBatch) -> Result<RowBatch> {
+        if all.complete {
+            return Ok(all);
+        }
+        let mut bytes = all.value_bytes();
+        while !all.complete && bytes <= RESULT_BYTES_MAX && !self.session.driver.is_cancelled() {
+            let batch = self.run(&Work::Continue)?.into_rows();
+            (bytes, all.complete) = (bytes + batch.value_bytes(), batch.complete);
+            all.rows.extend(batch.rows);
+        }
+        if !all.complete {
+            // If this fails, the query has ended with its session.
+            drop(self.run(&Work::Interrupt));
+        }
+        if bytes > RESULT_BYTES_MAX {
+            return Err(Error::result_too_large());
+        }
+        all.complete.then_some(all).ok_or_else(Error::interrupted)
+    }
+
     fn request_next_batch(&mut self) {
+        // It would fail at once, and the machine would take that for seen by the caller.
+        if self.cluster().open_link().is_none() {
+            return;
+        }
         let session = Arc::clone(&self.session);
         let mut call: Replying<'_> = Box::pin(async move { session.run(&Work::Continue).await });
         // The first poll queues the request.

@@ -35,5 +35,5 @@ pub use calls::{Calls, Outgoing, Transport};
 pub use client::{ClientSession, Cluster};
 pub use exclusive::{ExclusiveSession, Replying};
 pub use remote_session::{RemoteSession, Upstream};
-pub use scope::{Scope, is_read};
+pub use scope::{Scope, batched_query, is_read};
 pub use target::Target;

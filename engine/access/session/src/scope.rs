@@ -2,7 +2,7 @@
 
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::is_single_read;
-use ringlite_types::{SessionCounts, SessionOptions, Source, Work};
+use ringlite_types::{RowLimit, SessionCounts, SessionOptions, Source, Value, Work};
 
 use crate::machine::Carryover;
 
@@ -61,4 +61,17 @@ fn sql_of(work: &Work) -> &str {
 /// Whether work only reads, so that it is cancelled when its caller leaves.
 pub fn is_read(work: &Work) -> bool {
     matches!(work, Work::Query { .. }) && is_single_read(sql_of(work))
+}
+
+/// A query that returns its rows in batches if it only reads. A write commits before its rows come,
+/// so that it takes effect exactly once, and has one batch.
+pub fn batched_query(sql: &str, parameters: Vec<Value>) -> Work {
+    const BATCH_BYTES: usize = 256 << 10;
+    if !is_single_read(sql) {
+        return Work::query(sql, parameters);
+    }
+    Work::Query {
+        source: Source::text(sql, parameters),
+        limit: RowLimit::Batches { bytes: BATCH_BYTES },
+    }
 }

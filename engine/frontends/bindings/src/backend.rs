@@ -132,11 +132,15 @@ impl Backend {
         values: Vec<Value>,
         waiting: &mut Waiting,
     ) -> Waited<RowBatch> {
-        if let Self::Embedded(database, _) = self {
-            let read = || database.session().query_on_this_thread(level, sql, &values);
-            if let Shortcut::Taken(rows) = waiting.on_this_thread(read) {
-                return Waited::Returned(rows);
+        let database = match self {
+            Self::Embedded(database, _) => database,
+            Self::Network(session) => {
+                return Waited::Returned(waiting.on_this_thread(|| session.query(sql, values)));
             }
+        };
+        let read = || database.session().query_on_this_thread(level, sql, &values);
+        if let Shortcut::Taken(rows) = waiting.on_this_thread(read) {
+            return Waited::Returned(rows);
         }
         let work = Work::Query {
             source: Source::text(sql, values),

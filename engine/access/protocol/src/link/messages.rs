@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use ringlite_types::{
-    Principal, RowLimit, SessionReport, Source, StatementId, TransactionState, Work, WriteTag,
+    Error, Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
+    WriteTag, split_declared_types,
 };
 
 use crate::body::{BodyReader, check_string, put_blob, put_u64};
 use crate::session_report::{self, REPORT_BYTES};
-use crate::{WORD_BYTES, WireError, principal, tuple};
+use crate::{FRAME_HEADER_BYTES, FrameHeader, Response, WORD_BYTES, WireError, principal, tuple};
 
 /// What a request is, and for which session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -370,6 +371,33 @@ impl RunStatus {
     }
 }
 
+/// Reads the responses that follow a [`RunStatus`], and joins their rows. Returns `None` if they
+/// are malformed. `declares_types`: the session's [`Open`] has requested declared types.
+pub fn decode_reply(mut responses: &[u8], declares_types: bool) -> Option<Result<Reply, Error>> {
+    let mut earlier_rows = Vec::new();
+    loop {
+        let (header, mut rest) = responses.split_first_chunk::<FRAME_HEADER_BYTES>()?;
+        let header = FrameHeader::parse(*header);
+        let body = rest.split_off(..header.body_bytes(u64::MAX).ok()?)?;
+        responses = rest;
+        let response = Response::decode(header.kind, header.schema, body).ok()?;
+        match response.into_reply()? {
+            Ok(Reply::Rows(batch)) if !rest.is_empty() => earlier_rows.extend(batch.rows),
+            Ok(Reply::Rows(mut batch)) => {
+                if !earlier_rows.is_empty() {
+                    earlier_rows.append(&mut batch.rows);
+                    batch.rows = earlier_rows;
+                }
+                if declares_types {
+                    batch.columns = split_declared_types(&batch.columns);
+                }
+                return Some(Ok(Reply::Rows(batch)));
+            }
+            reply => return Some(reply),
+        }
+    }
+}
+
 impl HttpRequest {
     /// Encodes the request up to its body, with its [`Header`].
     pub fn encode(&self) -> Vec<u8> {
@@ -450,8 +478,6 @@ fn read_headers(reader: &mut BodyReader<'_>) -> Result<Vec<(String, Vec<u8>)>, W
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn decode_anything(bytes: &[u8]) {
     let _ = (Header::decode(bytes), RunStatus::decode(bytes));
-    drop(Run::decode(bytes));
-    let mut reply = super::ReplyDecoder::default();
-    drop(reply.push(bytes).and_then(|()| reply.finish(true)));
+    drop((Run::decode(bytes), decode_reply(bytes, true)));
     drop((HttpRequest::decode(bytes), HttpResponse::decode(bytes)));
 }

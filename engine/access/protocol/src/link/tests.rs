@@ -11,7 +11,9 @@ use ringlite_types::{
     StatementId, TransactionState, Value, Work,
 };
 
-use super::messages::{Header, HttpRequest, HttpResponse, Kind, Open, Run, RunStatus};
+use super::messages::{
+    Header, HttpRequest, HttpResponse, Kind, Open, Run, RunStatus, decode_reply,
+};
 use super::state::{WINDOW_BYTES_INITIAL, WINDOW_BYTES_MAX};
 use super::*;
 use crate::{Dialect, Response};
@@ -69,17 +71,6 @@ fn read(call: &Call, message: &mut Vec<u8>) -> Result<bool, Broken> {
         }
     }
     Ok(false)
-}
-
-/// However the bytes are split, the result is the same.
-fn decode_reply(bytes: &[u8], declares_types: bool) -> Option<Result<Reply, Error>> {
-    let [whole, split] = [bytes.len(), 3].map(|chunk_bytes| {
-        let mut decoder = ReplyDecoder::default();
-        (bytes.chunks(chunk_bytes)).try_for_each(|chunk| decoder.push(chunk))?;
-        decoder.finish(declares_types)
-    });
-    assert_eq!(whole, split);
-    whole
 }
 
 fn is_cancelled(call: &Call) -> bool {

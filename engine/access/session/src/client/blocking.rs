@@ -189,7 +189,7 @@ impl BlockingDriver {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
-    fn is_cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         if !self.is_cancelled.load(Ordering::Relaxed) && (self.wants_stop)() {
             self.cancel();
         }

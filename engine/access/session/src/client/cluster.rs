@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// The link, if it takes new calls.
-    pub(super) fn open_link(&self) -> Option<Arc<ClientLink>> {
+    pub(crate) fn open_link(&self) -> Option<Arc<ClientLink>> {
         self.last_link().filter(|last| last.link.is_open())
     }
 

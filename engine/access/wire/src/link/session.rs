@@ -2,9 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use ringlite_os::lock;
-use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus};
-use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience, ReplyDecoder};
+use ringlite_protocol::link::messages::{Header, Kind, Open, Run, RunStatus, decode_reply};
+use ringlite_protocol::link::{Broken, Call, CallOptions, Observer, Patience};
 use ringlite_protocol::{BODY_BYTES_MAX, OPEN_DECLARED_TYPES};
 use ringlite_types::{Error, Reply, TransactionState, Work, WriteTag};
 use rusqlite::ffi;
@@ -13,6 +14,9 @@ use super::LinkEnd;
 
 /// Blocking work.
 pub type Job = Box<dyn FnOnce() + Send>;
+
+/// A larger response is decoded in a [`Job`].
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Any thread may use it. Requests run in the order of their submission, without waiting for each
 /// other's responses. Dropping it closes the session.
@@ -238,31 +242,27 @@ impl Forwarded {
     /// # Errors
     /// There is none.
     pub async fn reply(&self, offload: impl FnOnce(Job)) -> Result<LinkReply, LinkFailure> {
+        let (mut chunks, mut bytes) = (Vec::<Bytes>::with_capacity(2), 0);
         let broken = |broken| failure_of(&*self.connection, broken);
-        let first = self
-            .call
-            .next_chunk()
-            .await
-            .map_err(broken)?
-            .unwrap_or_default();
-        let status = RunStatus::decode(&first).ok_or(LinkFailure::Lost)?;
-        let (mut decoder, mut next) =
-            (ReplyDecoder::default(), Some(first.slice(status.bytes()..)));
-        while let Some(chunk) = next {
-            decoder.push(&chunk).ok_or(LinkFailure::Lost)?;
-            next = self.call.next_chunk().await.map_err(broken)?;
+        while let Some(chunk) = self.call.next_chunk().await.map_err(broken)? {
+            bytes += chunk.len();
+            chunks.push(chunk);
         }
         let declares_types = self.declares_types;
-        let reply = if decoder.is_large() {
-            let (sender, decoded) = flume::bounded(1);
-            offload(Box::new(move || {
-                drop(sender.send(decoder.finish(declares_types)))
-            }));
-            decoded.recv_async().await.ok().flatten()
-        } else {
-            decoder.finish(declares_types)
+        let decode = move || {
+            let response = { chunks }.concat();
+            let status = RunStatus::decode(&response)?;
+            let reply = decode_reply(&response[status.bytes()..], declares_types)?;
+            Some((status, reply))
         };
-        let decoded = (status, reply.ok_or(LinkFailure::Lost)?);
+        let decoded = if bytes <= INLINE_BYTES_MAX {
+            decode()
+        } else {
+            let (sender, decoded) = flume::bounded(1);
+            offload(Box::new(move || drop(sender.send(decode()))));
+            decoded.recv_async().await.ok().flatten()
+        };
+        let decoded = decoded.ok_or(LinkFailure::Lost)?;
         if let (
             _,
             Err(Error::NotLeader { .. } | Error::OutcomeUnknown | Error::Stopped | Error::Removed),

@@ -3,11 +3,8 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use ringlite_session::{BlockingSession, Cluster};
-use ringlite_syntax::statement_text::is_single_read;
-use ringlite_types::{
-    Error, Executed, Reply, RowBatch, RowLimit, SessionOptions, Source, Value, Work,
-};
+use ringlite_session::{BlockingSession, Cluster, batched_query};
+use ringlite_types::{Error, Executed, Reply, RowBatch, SessionOptions, Source, Value, Work};
 use ringlite_wire::interrupter::Interrupter;
 use ringlite_wire::{Client, ClientError};
 use signal_hook::consts::SIGINT;
@@ -20,7 +17,6 @@ use crate::INTERRUPTED_STATUS;
 use crate::output::Format;
 use crate::results::{ResultPrinter, Style};
 
-const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_AHEAD_MAX: usize = 64;
 
 /// What a statement has printed.
@@ -159,8 +155,7 @@ impl Session {
         Ok(all.expect("a result has at least one batch"))
     }
 
-    /// Runs a statement, and gives `take` its rows in batches. A write commits before its rows
-    /// come, so that it takes effect exactly once.
+    /// Runs a statement, and gives `take` its rows in batches.
     pub(super) fn query_each(
         &mut self,
         sql: &str,
@@ -172,13 +167,9 @@ impl Session {
             let rows = reader.query(sql, &self.interrupter, &self.stop);
             return take(rows.map_err(StatementError::Failed)?);
         }
-        let mut work = Work::query(sql, parameters.to_vec());
-        if let Work::Query { limit, .. } = &mut work
-            && is_single_read(sql)
-        {
-            *limit = RowLimit::Batches { bytes: BATCH_BYTES };
-        }
-        let first = self.call(&work)?.into_rows();
+        let first = self
+            .call(&batched_query(sql, parameters.to_vec()))?
+            .into_rows();
         if first.complete {
             return take(first);
         }

@@ -192,6 +192,20 @@ fn a_transaction_ends_with_its_link() {
     }
 }
 
+#[test]
+fn the_loss_of_a_transaction_between_two_batches_is_reported() {
+    let (proxied, mut session) = Proxied::start();
+    session.execute("BEGIN").unwrap();
+    let result = session.query_each(&format!("{COUNTING} SELECT a FROM n"), &[], |_| {
+        proxied.lose_next_response();
+        Ok(())
+    });
+    assert!(
+        matches!(result, Err(StatementError::RolledBack(_))),
+        "{result:?}"
+    );
+}
+
 /// Presses Ctrl-C while an endless statement runs.
 fn assert_is_stopped(session: &mut Session, sql: &str, after: Duration) {
     let (stop, interrupter) = (session.stop.clone(), Arc::clone(&session.interrupter));

@@ -18,8 +18,8 @@ use ringlite_runtime::executor;
 use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{
-    Error, RESULT_BYTES_MAX, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source,
-    TransactionState, Work,
+    Error, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source, TransactionState,
+    Work,
 };
 use ringlite_users::Permissions;
 use rusqlite::ffi;
@@ -29,10 +29,8 @@ use crate::server::admission::Place;
 use crate::server::large_messages::{self, convert};
 use crate::shard::pending_requests::Pending;
 
-/// The size of the batches in which a result is streamed.
-const STREAMED_BATCH_BYTES: usize = 64 << 10;
-/// The largest batch that a caller can ask for.
-const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The size of the batches in which the session of a transaction streams a result.
+const BATCH_BYTES: usize = 256 << 10;
 const QUEUED_ITEM_BYTES: usize = 64 << 10;
 /// More than a session has attached databases and PRAGMAs.
 const SETUP_STATEMENTS_MAX: usize = 256;
@@ -88,8 +86,8 @@ struct Submitted {
     serial: u64,
     pending: Pending,
     is_read: bool,
-    /// If further batches of rows follow in the same call, the limit of their sum.
-    streamed_bytes_max: Option<usize>,
+    /// Whether further batches of rows follow in the same call.
+    is_streamed: bool,
 }
 
 impl SessionQueue {
@@ -224,7 +222,7 @@ impl Session {
             (Ok(None), _) => {
                 send_response(&call, self.status(None, false), Ok(Reply::Opened)).await;
             }
-            (Ok(Some(submitted)), _) if submitted.streamed_bytes_max.is_some() => {
+            (Ok(Some(submitted)), _) if submitted.is_streamed => {
                 // The session's end would otherwise wait behind this result.
                 if self.is_closing.get() {
                     self.close();
@@ -315,23 +313,14 @@ impl Session {
             let what = "only cluster members may send idempotency keys on a link";
             return Err(Error::misuse(ffi::SQLITE_AUTH, what));
         }
-        let (mut is_read, mut streamed_bytes_max) = (false, None);
+        let (mut is_read, mut is_streamed) = (false, false);
         if let Work::Query { source, limit } = &mut work {
             is_read = matches!(source, Source::Text { sql, .. } if is_single_read(sql));
-            streamed_bytes_max = match *limit {
-                RowLimit::Whole { .. } if options.is_transaction => Some(usize::MAX),
-                // A client's session has no other request that would wait for this one.
-                RowLimit::Whole { bytes_max } if is_read && self.follower.id.is_none() => {
-                    Some(bytes_max.min(RESULT_BYTES_MAX))
-                }
-                _ => None,
-            };
+            is_streamed = options.is_transaction && matches!(limit, RowLimit::Whole { .. });
             *limit = match *limit {
-                _ if streamed_bytes_max.is_some() => RowLimit::Batches {
-                    bytes: STREAMED_BATCH_BYTES,
-                },
+                _ if is_streamed => RowLimit::Batches { bytes: BATCH_BYTES },
                 RowLimit::Batches { bytes } => RowLimit::Batches {
-                    bytes: bytes.min(BATCH_BYTES_MAX),
+                    bytes: bytes.min(BATCH_BYTES),
                 },
                 RowLimit::Whole { bytes_max } => RowLimit::Whole {
                     bytes_max: bytes_max.min(gathered_bytes_max()),
@@ -346,7 +335,7 @@ impl Session {
             id,
             serial,
             is_read,
-            streamed_bytes_max,
+            is_streamed,
         }))
     }
 
@@ -379,46 +368,22 @@ impl Session {
             TransactionState::None => Error::ResultLost,
             _ => Error::result_too_large(),
         };
-        if let Some(bytes_max) = submitted.streamed_bytes_max {
-            let limit = (bytes_max, &if_too_large);
-            reply = self
-                .stream_rows(&call, submitted.serial, reply, limit)
-                .await;
-        }
-        self.log_denial(reply.as_ref().err());
-        send_reply(&call, reply, if_too_large).await;
-    }
-
-    /// Sends all batches of a query but the last, and returns that.
-    async fn stream_rows(
-        &self,
-        call: &Call,
-        serial: u64,
-        mut reply: Result<Reply>,
-        (mut bytes_left, if_too_large): (usize, &Error),
-    ) -> Result<Reply> {
-        while let Ok(Reply::Rows(rows)) = &reply {
-            let (is_last, left) = (rows.complete, bytes_left.checked_sub(rows.value_bytes()));
-            bytes_left = left.unwrap_or(0);
-            let error = match left {
-                None => Some(Error::result_too_large()),
-                Some(_) if is_last => break,
-                Some(_) => match encode(reply).await {
-                    None => Some(if_too_large.clone()),
-                    Some(batch) => {
-                        call.send(batch, false);
-                        let is_cancelled = call.flushed().await.is_err();
-                        (is_cancelled || self.is_interrupted(serial)).then(Error::interrupted)
-                    }
-                },
+        while submitted.is_streamed && matches!(&reply, Ok(Reply::Rows(rows)) if !rows.complete) {
+            let sent = encode(reply).await.map(|batch| call.send(batch, false));
+            let error = match sent {
+                None => Some(if_too_large.clone()),
+                Some(()) => {
+                    let is_cancelled = call.flushed().await.is_err();
+                    (is_cancelled || self.is_interrupted(submitted.serial)).then(Error::interrupted)
+                }
             };
             reply = match error {
                 None => self.continue_query(Work::Continue).await,
-                Some(error) if is_last => Err(error),
                 Some(error) => self.continue_query(Work::Interrupt).await.and(Err(error)),
             };
         }
-        reply
+        self.log_denial(reply.as_ref().err());
+        send_reply(&call, reply, if_too_large).await;
     }
 
     /// A follower logs those of its own clients.

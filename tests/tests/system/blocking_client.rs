@@ -95,6 +95,31 @@ fn a_batch_that_nobody_wants_delays_no_statement_and_ends_no_transaction() {
     );
 }
 
+/// Some of these results end with the first batch that is requested in advance, and some later.
+#[test]
+fn batches_come_in_order_and_a_request_after_the_last_has_no_effect() {
+    let (_directory, nodes) = start(&[]);
+    let mut session = connect(&nodes, || false);
+    rows(&mut session, "CREATE TABLE t (a)").unwrap();
+    for (begin, end) in [("SELECT 1", "SELECT 1"), ("BEGIN", "COMMIT")] {
+        rows(&mut session, begin).unwrap();
+        for count in (200..2000).step_by(130) {
+            let all = rows(
+                &mut session,
+                &format!("{NUMBERS} SELECT i, zeroblob(1000) FROM n LIMIT {count}"),
+            );
+            let numbers = all.unwrap().into_iter().map(|mut row| row.swap_remove(0));
+            assert!(numbers.eq((1..=count).map(Value::Integer)), "{count}");
+            rows(&mut session, "INSERT INTO t VALUES (1)").unwrap();
+        }
+        rows(&mut session, end).unwrap();
+    }
+    assert_eq!(
+        rows(&mut session, "SELECT count(*) FROM t").unwrap(),
+        [[Value::Integer(28)]]
+    );
+}
+
 #[test]
 fn a_cancelled_call_does_not_wait_for_a_frozen_leader() {
     let (_directory, nodes) = start(&[]);

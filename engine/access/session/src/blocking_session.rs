@@ -3,6 +3,7 @@
 
 mod idle;
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -24,6 +25,9 @@ use crate::target::Target;
 /// How often a read runs again, if its leader is lost between two batches.
 const RESTARTS_MAX: usize = 3;
 
+/// With two, the leader reads one batch while the one before it travels and is decoded.
+const BATCHES_AHEAD: usize = 2;
+
 /// A session that one thread uses at a time. Dropping it rolls back its transaction.
 pub struct BlockingSession {
     session: Arc<ClientSession<BlockingDriver>>,
@@ -31,8 +35,8 @@ pub struct BlockingSession {
     lease: Option<Arc<Lease>>,
     /// Whether it comes from [`BlockingSession::connect`], and has run nothing yet.
     is_unused: bool,
-    /// The call for the next rows of the open query, which the leader reads meanwhile.
-    next_batch: Option<Replying<'static>>,
+    /// The calls for the next rows of the open query, in order. The last may come after its end.
+    next_batches: VecDeque<Replying<'static>>,
 }
 
 /// Makes a link idle when its last session ends.
@@ -78,7 +82,7 @@ impl BlockingSession {
             session: Arc::new(ClientSession::with_driver(driver, options, Settings::NONE)),
             lease: None,
             is_unused: false,
-            next_batch: None,
+            next_batches: VecDeque::new(),
         }
     }
 
@@ -129,7 +133,7 @@ impl BlockingSession {
             session: Arc::new(next),
             lease: self.lease.clone(),
             is_unused: self.is_unused,
-            next_batch: None,
+            next_batches: VecDeque::new(),
         }
     }
 
@@ -169,14 +173,14 @@ impl BlockingSession {
 
     /// Ends the session on the leader. The next call opens another, as after a leader change.
     pub fn close(&mut self) {
-        self.discard_next_batch();
+        self.discard_next_batches();
         self.session.remote.close();
         self.session.driver.flush();
     }
 
     /// See [`ClientSession::reset`].
     pub fn reset(&mut self) {
-        self.discard_next_batch();
+        self.discard_next_batches();
         self.session.reset();
         self.session.driver.flush();
     }
@@ -199,15 +203,17 @@ impl BlockingSession {
     pub fn run(&mut self, work: &Work) -> Result<Reply> {
         let is_in_parents_transaction = self.session.driver.leave_parent() && self.in_transaction();
         let is_unused = std::mem::take(&mut self.is_unused);
-        let reply = match self.next_batch.take_if(|_| *work == Work::Continue) {
+        let reply = match self.next_batches.pop_front_if(|_| *work == Work::Continue) {
             Some(next_batch) => self.block_on(next_batch),
             None => {
-                self.discard_next_batch();
+                self.discard_next_batches();
                 self.block_on(self.session.run(work))
             }
         };
         if matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete) {
-            self.request_next_batch();
+            self.request_next_batches();
+        } else {
+            self.discard_next_batches();
         }
         match reply {
             Err(Error::NotLeader { .. }) if is_in_parents_transaction => Err(Error::misuse(
@@ -272,24 +278,26 @@ impl BlockingSession {
         all.complete.then_some(all).ok_or_else(Error::interrupted)
     }
 
-    fn request_next_batch(&mut self) {
-        // It would fail at once, and the machine would take that for seen by the caller.
-        if self.cluster().open_link().is_none() {
-            return;
+    fn request_next_batches(&mut self) {
+        // Without a link, a call would fail at once, and the machine would take that for seen.
+        while self.next_batches.len() < BATCHES_AHEAD && self.cluster().open_link().is_some() {
+            let session = Arc::clone(&self.session);
+            let mut call: Replying<'_> =
+                Box::pin(async move { session.run(&Work::Continue).await });
+            // The first poll queues the request.
+            if let Poll::Ready(reply) = call.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            {
+                call = Box::pin(std::future::ready(reply));
+            }
+            self.next_batches.push_back(call);
         }
-        let session = Arc::clone(&self.session);
-        let mut call: Replying<'_> = Box::pin(async move { session.run(&Work::Continue).await });
-        // The first poll queues the request.
-        if let Poll::Ready(reply) = call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            call = Box::pin(std::future::ready(reply));
-        }
-        self.next_batch = Some(call);
         self.session.driver.flush();
     }
 
     /// The next call must not wait for rows that nobody wants.
-    fn discard_next_batch(&mut self) {
-        if self.next_batch.take().is_some() {
+    fn discard_next_batches(&mut self) {
+        if !self.next_batches.is_empty() {
+            self.next_batches.clear();
             self.session.remote.interrupt();
         }
     }

@@ -99,7 +99,7 @@ impl Session {
         matches!(&self.server, Server::Leader(session) if session.in_transaction())
     }
 
-    /// Whether statements can only read, each by itself.
+    /// Whether it only runs independent reads.
     pub(super) fn only_reads(&self) -> bool {
         matches!(self.server, Server::Reader(_))
     }
@@ -238,8 +238,8 @@ impl Session {
         }
     }
 
-    /// Ends the open transaction after a failure, which is what is told. If this fails too, the
-    /// session is lost, and the transaction with it.
+    /// Ends the open transaction after a failure. If this fails too, the session is lost, and the
+    /// transaction with it.
     pub(crate) fn roll_back(&mut self) {
         if self.in_transaction() {
             drop(self.execute("ROLLBACK"));

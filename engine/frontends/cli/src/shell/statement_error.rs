@@ -38,7 +38,7 @@ impl From<io::Error> for StatementError {
 }
 
 impl StatementError {
-    /// Whether SQLite has refused a statement, and its transaction goes on.
+    /// Whether SQLite has rejected a statement, and its transaction is still open.
     pub(crate) fn is_of_statement(&self) -> bool {
         matches!(self, Self::Failed(error) if !is_interrupt(error) && !is_loss(error))
     }

@@ -18,7 +18,7 @@
 //!         }
 //!     }
 //! }
-//! # Ok::<(), crate::ConfigError>(())
+//! # Ok::<(), ringlite_raft::ConfigError>(())
 //! ```
 //!
 //! # Parts

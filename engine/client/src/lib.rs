@@ -2,9 +2,9 @@
 //! the server. The crate `ringlite` re-exports all of it, and can also run a node.
 //!
 //! ```no_run
-//! # async fn example() -> crate::Result<()> {
+//! # async fn example() -> ringlite_client::Result<()> {
 //! let nodes = ["10.0.0.1:9001".to_owned(), "10.0.0.2:9001".to_owned()];
-//! let mut client = crate::AsyncClient::connect(&nodes, "shop").await?;
+//! let mut client = ringlite_client::AsyncClient::connect(&nodes, "shop").await?;
 //! client.execute("INSERT INTO orders (item) VALUES (?)", ["tea"]).await?;
 //! let items: Vec<String> = client.query_as("SELECT item FROM orders", ()).await?;
 //! # Ok(())

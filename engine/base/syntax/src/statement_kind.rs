@@ -10,7 +10,7 @@ use crate::tokens::tokens;
 /// arbitrary SQL and must choose how to run it.
 ///
 /// ```
-/// use crate::statement_kind::{StatementKind, StatementText};
+/// use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 ///
 /// let text = StatementText::new("WITH old AS (SELECT :id) DELETE FROM t WHERE id IN old")?;
 /// assert_eq!(text.kind(), StatementKind::Change);

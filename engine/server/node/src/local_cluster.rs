@@ -59,7 +59,7 @@ struct Process {
 /// Nodes 1 to n, each a process with its own data directory. Dropping the cluster kills them.
 ///
 /// ```no_run
-/// use crate::local_cluster::{Launch, LocalCluster};
+/// use ringlite_node::local_cluster::{Launch, LocalCluster};
 ///
 /// let mut cluster = LocalCluster::start("data".as_ref(), 3, Launch::program("ringlite"))?;
 /// let client = ringlite::Client::connect(&cluster.addresses(), Default::default())?;

@@ -48,10 +48,11 @@ pub use ringlite_changes::{
     Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
 };
 pub use ringlite_client::{
-    AsyncClient, BackupHead, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Client,
-    ClientError, ClientOptions, Column, ColumnIndex, ColumnKind, Error, ErrorKind, Executed, Given,
-    Params, Position, ReadLevel, Result, Row, RowBatch, RowStream, Rows, TlsError, TlsFiles,
-    ToValue, Value, from_sql, params, rusqlite, wire,
+    AsyncClient, BackupHead, Batch, BatchError, BatchResult, CODE_CHANGES_DIFFER,
+    CODE_NO_PROCEDURE, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Client, ClientError,
+    ClientOptions, Column, ColumnIndex, ColumnKind, Error, ErrorKind, Executed, Given, Params,
+    Position, Procedure, ProcedureError, ReadLevel, Result, Row, RowBatch, RowStream, Rows,
+    TlsError, TlsFiles, ToValue, Value, from_sql, params, rusqlite, wire,
 };
 pub use ringlite_embedded::{
     ChangeStream, Changes, Database, Node, NodeBuilder, OpenTransaction, Prepared, Statements, Tx,

@@ -9,9 +9,12 @@ use ringlite_os::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_os::transport::Transport;
 use ringlite_session::{ClientSession, Cluster, ExclusiveSession as _, batched_query};
 use ringlite_types::{Error, Executed, Reply, Result, Work};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::batch::{Batch, BatchError, BatchResult};
 use crate::params::Params;
+use crate::procedure::{Procedure, ProcedureError};
 use crate::rows::Rows;
 
 /// A session on a database of a running cluster. It works with any async runtime.
@@ -123,6 +126,33 @@ impl AsyncClient {
         parameters: impl Params,
     ) -> Result<Vec<T>> {
         self.query(sql, parameters).await?.map_all(|row| row.to())
+    }
+
+    /// Runs a batch as one transaction, and returns the result of each statement. If the future is
+    /// dropped, it may still commit.
+    ///
+    /// # Errors
+    /// Those of [`AsyncClient::query`]. Also fails within a transaction.
+    pub async fn batch(
+        &mut self,
+        batch: &Batch,
+    ) -> std::result::Result<Vec<BatchResult>, BatchError> {
+        batch.run(|work| self.0.call(work)).await
+    }
+
+    /// Calls a procedure of the application that embeds the leader, with this client's permissions.
+    /// If the future is dropped, it may still commit.
+    ///
+    /// # Errors
+    /// Those of the procedure and of [`AsyncClient::execute`]. Also fails within a transaction, and
+    /// with the code [`CODE_NO_PROCEDURE`](crate::CODE_NO_PROCEDURE) if the leader lacks it.
+    pub async fn call<Input: Serialize, Output: DeserializeOwned, Rejection: DeserializeOwned>(
+        &mut self,
+        procedure: Procedure<Input, Output, Rejection>,
+        input: &Input,
+    ) -> std::result::Result<Output, ProcedureError<Rejection>> {
+        let reply = self.0.run(&procedure.encode_input(input)?).await?;
+        procedure.decode_result(&reply.into_output())
     }
 
     /// Runs one statement, and returns its rows in batches from one snapshot. The result may have

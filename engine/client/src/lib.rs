@@ -17,20 +17,24 @@
 #![forbid(unsafe_code)]
 
 mod async_client;
+mod batch;
 mod params;
+mod procedure;
 mod row_as;
 mod rows;
 
 pub use async_client::{AsyncClient, RowStream};
+pub use batch::{Batch, BatchError, BatchResult};
 pub use params::to_value::ToValue;
 pub use params::{Given, Params};
+pub use procedure::{Procedure, ProcedureError};
 pub use ringlite_os::tls::{TlsError, TlsFiles};
 pub use ringlite_protocol::backup_head::BackupHead;
 pub use ringlite_protocol::position::Position;
 pub use ringlite_protocol::read_level::ReadLevel;
 pub use ringlite_types::{
-    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, Column, ColumnKind, Error, ErrorKind,
-    Executed, Result, RowBatch, Value,
+    CODE_CHANGES_DIFFER, CODE_NO_PROCEDURE, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST,
+    Column, ColumnKind, Error, ErrorKind, Executed, Result, RowBatch, Value,
 };
 pub use ringlite_wire::{Client, ClientError, ClientOptions};
 pub use row_as::from_sql;

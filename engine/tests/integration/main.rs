@@ -2,6 +2,7 @@
 //!
 //! Tests that change or observe a whole process have binaries of their own in the parent directory.
 
+mod batches;
 mod callers_thread;
 mod changes;
 mod closures;
@@ -18,6 +19,7 @@ mod layers;
 mod migrations;
 mod moving;
 mod pipelining;
+mod procedures;
 mod read_levels;
 mod relayed_http;
 mod rusqlite_connection;
@@ -29,3 +31,4 @@ mod typed_errors;
 mod wire_client;
 mod wire_properties;
 mod wire_vectors;
+mod writer_queue;

@@ -611,7 +611,7 @@ impl Node {
             }
             Effect::EndIdle { session, why, .. } => process.end_idle(session, why),
             // Nobody reads for long on other threads here, and there are no quotas.
-            Effect::EndReads { .. } | Effect::ProbeSpace => {}
+            Effect::EndReads { .. } | Effect::ProbeSpace | Effect::ReportIdle { .. } => {}
             Effect::CompactLog { up_to } => {
                 self.tally.count(Kind::LogCut);
                 self.cut = Some(up_to);

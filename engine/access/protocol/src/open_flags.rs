@@ -47,6 +47,7 @@ pub fn options_of(flags: u64, account: Account) -> SessionOptions {
         ends_failed_scripts: flags & OPEN_SHARED != 0,
         is_transaction: flags & OPEN_TRANSACTION != 0,
         declares_types: flags & OPEN_DECLARED_TYPES != 0,
+        is_embedded: false,
         write_wait_ticks: NonZeroU16::new((flags >> OPEN_WAIT_SHIFT) as u16),
     }
 }

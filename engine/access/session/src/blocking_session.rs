@@ -174,6 +174,7 @@ impl BlockingSession {
     /// Ends the session on the leader. The next call opens another, as after a leader change.
     pub fn close(&mut self) {
         self.discard_next_batches();
+        self.session.side.forget();
         self.session.remote.close();
         self.session.driver.flush();
     }

@@ -28,6 +28,7 @@ use crate::machine::{
 };
 use crate::remote_session::RemoteSession;
 use crate::scope::Scope;
+use crate::side_session::SideSession;
 
 /// The options of a client's session. Its plain `BEGIN` does not fail because of later writers.
 pub(crate) const OPTIONS: SessionOptions = SessionOptions {
@@ -42,6 +43,7 @@ pub struct ClientSession<D = ThreadedDriver> {
     pub(crate) scope: Arc<Scope>,
     pub(crate) remote: Arc<RemoteSession>,
     pub(crate) calls: Calls,
+    pub(crate) side: SideSession<Self>,
 }
 
 impl ClientSession {
@@ -62,6 +64,7 @@ impl<D: Driver> ClientSession<D> {
         Self {
             remote: RemoteSession::new(Arc::<D>::clone(&driver), &scope),
             calls: Calls::new(settings, AfterLoss::Autocommit),
+            side: SideSession::default(),
             driver,
             scope,
         }
@@ -92,6 +95,7 @@ impl<D: Driver> ClientSession<D> {
     /// Continues in a new session that has only the PRAGMAs of this one. That rolls back its
     /// transaction, and ends its failure after a loss of state.
     pub fn reset(&self) {
+        self.side.forget();
         self.calls.reset(|| self.remote.close());
     }
 
@@ -100,8 +104,20 @@ impl<D: Driver> ClientSession<D> {
     /// # Errors
     /// Those of that method.
     pub async fn run(&self, work: &Work) -> Result<Reply> {
-        let call = Call::new(work, false);
-        self.calls.run(&mut OverLink(self), work, call).await
+        let side = work.is_one_trip_transaction().then(|| self.side());
+        let side = side.transpose()?;
+        let (session, call) = (side.as_deref().unwrap_or(self), Call::new(work, false));
+        session.calls.run(&mut OverLink(session), work, call).await
+    }
+
+    fn side(&self) -> Result<Arc<Self>> {
+        self.side.get(self, |settings| {
+            let side = self.fork(self.scope.options, settings);
+            if self.remote.creates() {
+                side.remote.create_on_first_use();
+            }
+            side
+        })
     }
 
     /// Whether its private state is known to be lost.
@@ -131,6 +147,7 @@ impl<D: Driver> ExclusiveSession for ClientSession<D> {
     fn interrupt(&self) {
         self.calls.with(ClientMachine::interrupt);
         self.remote.interrupt();
+        self.side.current().inspect(|side| side.interrupt());
     }
 
     fn in_transaction(&self) -> bool {

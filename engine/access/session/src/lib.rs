@@ -27,6 +27,7 @@ mod exclusive;
 pub mod machine;
 mod remote_session;
 mod scope;
+mod side_session;
 mod target;
 pub mod workers;
 
@@ -36,4 +37,5 @@ pub use client::{ClientSession, Cluster};
 pub use exclusive::{ExclusiveSession, Replying};
 pub use remote_session::{RemoteSession, Upstream};
 pub use scope::{Scope, batched_query, is_read};
+pub use side_session::SideSession;
 pub use target::Target;

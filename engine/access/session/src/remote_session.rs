@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 
 use ringlite_os::lock;
 use ringlite_protocol::link::Patience;
-use ringlite_protocol::link::messages::Open;
+use ringlite_protocol::link::messages::{INVALID, Open};
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
-use ringlite_types::TransactionState;
 use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, TransactionState};
 use ringlite_wire::link::{
     Forwarded, Job, LinkEnd, LinkFailure, LinkReply, LinkSession, RunOptions,
 };
@@ -156,10 +156,24 @@ impl RemoteSession {
         };
         let reply = async {
             let forwarded = session.send(Some(work), options)?;
-            let may_begin = !options.is_read && !self.scope.options.is_transaction;
+            let may_begin = !options.is_read
+                && !self.scope.options.is_transaction
+                && !work.is_one_trip_transaction();
             Awaited::reply(session, forwarded, may_begin, &*self.upstream).await
         };
+        // A leader of version 0.4.0 cannot decode these requests.
+        let is_unknown = |error: &Error| {
+            work.is_one_trip_transaction() && error.to_string() == INVALID.to_string()
+        };
         let delivery = match reply.await {
+            Ok(LinkReply {
+                reply: Err(error), ..
+            })
+            | Err(LinkFailure::OpenFailed(error))
+                if is_unknown(&error) =>
+            {
+                Delivery::OpenFailed(Error::needs_newer_cluster())
+            }
             Ok(LinkReply { reply, status }) => {
                 Delivery::of_reply(reply, status.transaction, status.report)
             }

@@ -24,6 +24,8 @@ impl FormatLevel {
     pub const CONTENT_DIGESTS: FormatLevel = FormatLevel(10);
     /// The first level at which each database stores its own idempotency keys.
     pub const KEY_TABLES: FormatLevel = FormatLevel(11);
+    /// The first level at which every member can serve procedure calls and atomic batches.
+    pub const PROCEDURES: FormatLevel = FormatLevel(11);
 }
 
 impl std::fmt::Display for FormatLevel {

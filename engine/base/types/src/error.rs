@@ -123,6 +123,12 @@ const CODE_RESULT_LOST: i32 = 4 | (42 << 8);
 /// The result code of a session that has lost its temporary objects or attached databases, and
 /// fails until it is reset. It is an extended code of `SQLITE_ABORT` too.
 pub const CODE_STATE_LOST: i32 = 4 | (43 << 8);
+/// The result code of a call that the leader has not run, because it lacks the procedure. It is an
+/// extended code of `SQLITE_ERROR`.
+pub const CODE_NO_PROCEDURE: i32 = 1 | (44 << 8);
+/// The result code of a statement in a batch that has not changed the required number of rows. It
+/// is an extended code of `SQLITE_CONSTRAINT`.
+pub const CODE_CHANGES_DIFFER: i32 = 19 | (45 << 8);
 
 /// The mask for the primary result code within an extended one.
 const PRIMARY_CODE: i32 = 0xff;
@@ -320,6 +326,21 @@ impl Error {
     /// The request timed out waiting for the write lock.
     pub fn write_lock_held() -> Self {
         Self::busy(BusyReason::WriteLock)
+    }
+
+    /// The leader has no procedure of this name.
+    pub fn no_procedure(name: &str) -> Self {
+        let what = format!(
+            "the leader has no procedure {name:?}: register it with NodeBuilder::procedure on \
+             every node"
+        );
+        Self::misuse(CODE_NO_PROCEDURE, what)
+    }
+
+    /// A member of the cluster could not look up the outcome of a procedure call or a batch.
+    pub fn needs_newer_cluster() -> Self {
+        let what = "procedures and batches need format level 11: upgrade all nodes of the cluster";
+        Self::misuse(CODE_NO_PROCEDURE, what)
     }
 
     /// A write would spread one of several differing copies of its database.

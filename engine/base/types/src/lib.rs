@@ -27,8 +27,8 @@ pub use address::{ADDRESS_BYTES_MAX, AddressSyntax, NodeAddress, check_address};
 pub use batch_progress::{BatchPosition, BatchProgress};
 pub use database_id::{DatabaseId, USERS_DATABASE};
 pub use error::{
-    BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, CODE_STATE_LOST, DROPPED, Error, ErrorKind,
-    REPLACED, Result,
+    BusyReason, CODE_CHANGES_DIFFER, CODE_NO_PROCEDURE, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN,
+    CODE_STATE_LOST, DROPPED, Error, ErrorKind, REPLACED, Result,
 };
 pub use reply::{Digest, Executed, Nanoseconds, Reply, StatementResult};
 #[doc(hidden)]
@@ -45,8 +45,8 @@ pub use session_report::{SessionCounts, SessionReport};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};
 pub use ticks::{TICK_MS, ticks_to_ms};
 pub use work::{
-    Batch, BatchStatement, BatchUse, MemoryMeter, RESULT_BYTES_MAX, RecordedWork, RowLimit, Source,
-    Work,
+    Batch, BatchStatement, BatchUse, MemoryMeter, OUTPUT_BYTES_MAX, RESULT_BYTES_MAX, RecordedWork,
+    RowLimit, Source, Work,
 };
 pub use write_ids::{LogPosition, PendingWrite, WriteIds};
 pub use write_tag::{Attempt, Owner, StoredKey, WriteId, WriteTag};

@@ -1,6 +1,9 @@
 //! The results of requests.
 
-use crate::{Error, LogIndex, NodeId, PackedRows, RowBatch, SessionCounts, StatementId};
+use crate::{
+    Column, ColumnKind, Error, LogIndex, NodeId, PackedRows, RowBatch, SessionCounts, StatementId,
+    Value,
+};
 
 /// The duration of a statement.
 pub type Nanoseconds = u64;
@@ -32,6 +35,8 @@ pub enum Reply {
         /// The session's counts after the batch.
         counts: SessionCounts,
     },
+    /// The same for an atomic batch that was sent over a link. See [`Reply::into_results`].
+    Results(Vec<Result<Reply, Error>>),
     /// A digest of a database.
     Digest(Digest),
     /// The node is a member.
@@ -56,6 +61,42 @@ impl Reply {
             rows: Vec::new(),
             complete: true,
         })
+    }
+
+    /// The reply to a [`Work::Call`](crate::Work::Call): one row with its encoded result.
+    pub fn output(bytes: Vec<u8>) -> Self {
+        let column = Column {
+            name: "output".into(),
+            kind: ColumnKind::Plain,
+            declared_type: None,
+        };
+        Self::Rows(RowBatch {
+            columns: [column].into(),
+            rows: vec![vec![Value::Blob(bytes)]],
+            complete: true,
+        })
+    }
+
+    /// The reverse of [`Reply::output`].
+    pub fn into_output(self) -> Vec<u8> {
+        match self.into_rows().rows.into_iter().flatten().next() {
+            Some(Value::Blob(bytes)) => bytes,
+            other => unreachable!("a procedure has the output {other:?}"),
+        }
+    }
+
+    /// The reply to an atomic batch: rows or counts for each statement, up to the first error.
+    pub fn into_results(self) -> Vec<Result<Self, Error>> {
+        let convert = |(answer, _)| match answer {
+            StatementResult::Executed(executed) => Ok(Self::Executed(executed)),
+            StatementResult::Rows(rows) => Ok(Self::Rows(rows.unpack())),
+            StatementResult::Failed(error) => Err(error),
+        };
+        match self {
+            Self::Results(results) => results,
+            Self::Batch { answers, .. } => answers.into_iter().map(convert).collect(),
+            other => unreachable!("a batch has the reply {other:?}"),
+        }
     }
 
     /// The reply to [`Work::Execute`](crate::Work::Execute).

@@ -195,6 +195,29 @@ impl PackedRows {
         self.binary_columns.contains(&column)
     }
 
+    /// The approximate memory of [`PackedRows::unpack`].
+    pub fn unpacked_bytes(&self) -> usize {
+        let content: usize = self.chunks.iter().map(Vec::len).sum();
+        content + self.value_count as usize * size_of::<Value>()
+    }
+
+    /// The same rows with a separate allocation for each value.
+    pub fn unpack(&self) -> RowBatch {
+        let mut values = self.values().map(|value| match value {
+            ValueRef::Null => Value::Null,
+            ValueRef::Integer(value) => Value::Integer(value),
+            ValueRef::Real(value) => Value::Real(value),
+            ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
+            ValueRef::Blob(blob) => Value::Blob(blob.to_vec()),
+        });
+        let row = |_| values.by_ref().take(self.columns.len()).collect();
+        RowBatch {
+            columns: Arc::clone(&self.columns),
+            rows: (0..self.row_count()).map(row).collect(),
+            complete: true,
+        }
+    }
+
     /// All values, row after row. Every TEXT is valid UTF-8.
     pub fn values(&self) -> PackedValues<'_> {
         PackedValues {

@@ -72,6 +72,9 @@ pub struct SessionOptions {
     pub is_transaction: bool,
     /// Whether the columns of its queries have their declared types.
     pub declares_types: bool,
+    /// Whether its callers are in the process of a member. The bounds of the write queue protect
+    /// the node from its clients, and do not apply to them.
+    pub is_embedded: bool,
     /// How long its requests wait for the write lock, if that differs from the node's setting.
     pub write_wait_ticks: Option<NonZeroU16>,
 }
@@ -84,6 +87,7 @@ impl SessionOptions {
         ends_failed_scripts: true,
         is_transaction: false,
         declares_types: false,
+        is_embedded: true,
         write_wait_ticks: None,
     };
     /// The options of a transaction of the Rust API.

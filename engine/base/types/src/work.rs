@@ -11,6 +11,9 @@ use crate::{
 /// The limit of a result that is returned whole.
 pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
+/// The limit of a procedure's encoded result, which the log records with its commit.
+pub const OUTPUT_BYTES_MAX: usize = 16 << 10;
+
 /// SQL work for the session's SQLite connection.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
@@ -47,6 +50,15 @@ pub enum Work {
     /// Lets the caller borrow a connection that may write. The run then counts as being on another
     /// thread, and ends when the connection is returned.
     Borrow,
+    /// The same for a transaction of its own, which the caller begins and ends.
+    Closure,
+    /// Runs a procedure of the leader. The reply is [`Reply::output`](crate::Reply::output).
+    Call {
+        /// The name under which the application has registered it.
+        name: Arc<str>,
+        /// Its encoded input.
+        input: Arc<[u8]>,
+    },
     /// The next batch of the running query.
     Continue,
     /// Ends the running query, if there is one.
@@ -92,6 +104,31 @@ impl Work {
             Self::Recorded(recorded) => &recorded.work,
             work => work,
         }
+    }
+
+    /// Whether it is application code that runs as one transaction, on a borrowed connection. It
+    /// always needs the write lock. A call that has already committed only has its result read.
+    pub fn is_application_code(&self) -> bool {
+        match self {
+            Self::Recorded(it) => it.progress.is_none() && it.work.is_application_code(),
+            work => matches!(work, Self::Closure | Self::Call { .. }),
+        }
+    }
+
+    /// Whether it is a procedure call or an atomic batch, which format level 11 has introduced.
+    pub fn is_one_trip_transaction(&self) -> bool {
+        match self.unrecorded() {
+            Self::Batch(batch) => batch.is_atomic,
+            work => matches!(work, Self::Call { .. }),
+        }
+    }
+
+    /// Whether it runs a client's statements, whose commits can be recorded.
+    pub fn may_have_write_id(&self) -> bool {
+        matches!(
+            self,
+            Self::Execute(_) | Self::Query { .. } | Self::Batch(_) | Self::Call { .. }
+        )
     }
 
     /// Whether its client reads the reply. Cleanup requests are sent without waiting for one.
@@ -207,6 +244,10 @@ pub struct Batch {
     /// Whether they are one transaction, which ends at the first failure. Otherwise the remaining
     /// statements still run.
     pub is_transaction: bool,
+    /// Whether they also cannot end that transaction, and leave nothing in the session.
+    pub is_atomic: bool,
+    /// By position, how many rows a statement must change. It fails otherwise.
+    pub required_changes: Arc<[Option<u64>]>,
     /// Whether column names include their table.
     pub names_tables: bool,
     /// Their timeout, if it is shorter than the general one.
@@ -238,6 +279,8 @@ impl Batch {
             statements,
             usage,
             is_transaction: false,
+            is_atomic: false,
+            required_changes: Arc::default(),
             names_tables: false,
             time_max: None,
             keeps_transaction: false,
@@ -248,6 +291,18 @@ impl Batch {
             keeps_columns: false,
             meter: None,
             progress: BatchProgress::default(),
+        }
+    }
+
+    /// Statements that commit together or not at all, each with the rows that it must change.
+    pub fn atomic(statements: impl IntoIterator<Item = (BatchStatement, Option<u64>)>) -> Self {
+        let (statements, required_changes): (Vec<_>, Vec<_>) = statements.into_iter().unzip();
+        Self {
+            is_transaction: true,
+            is_atomic: true,
+            is_standalone: true,
+            required_changes: required_changes.into(),
+            ..Self::new(statements.into(), BatchUse::Both)
         }
     }
 

@@ -30,7 +30,7 @@ pub struct Config {
     pub member_wait_ticks: u64,
     /// How long a request waits for the write lock.
     pub write_wait_ticks: u64,
-    /// How long a transaction that holds the write lock may idle.
+    /// How long a transaction that holds the write lock may idle while others wait.
     pub write_idle_ticks: u64,
     /// How long a client that uploads a file for a restore may be idle.
     pub restore_idle_ticks: u64,
@@ -95,7 +95,7 @@ impl Config {
             options: ClusterSettings::default(),
             member_wait_ticks: 3_000,
             write_wait_ticks: 500,
-            write_idle_ticks: 1_000,
+            write_idle_ticks: 400,
             restore_idle_ticks: 3_000,
             snapshot_ticks: 3_000,
             write_queue_max: 4_096,

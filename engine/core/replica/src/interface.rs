@@ -396,6 +396,11 @@ pub enum Effect {
         /// The error that its transaction gets.
         why: Error,
     },
+    /// Log that a session's transaction is rolled back, because it has idled while others waited.
+    ReportIdle {
+        /// The session.
+        session: SessionId,
+    },
     /// Abort old reads of a database on other threads, because they keep its WAL in memory.
     EndReads {
         /// The database.

@@ -11,14 +11,15 @@ impl Database {
     /// transaction is durable on a quorum. See [`Tx`] for an example.
     ///
     /// On the leader, the statements run on the calling thread. On a follower, each one is
-    /// forwarded to the leader. Concurrent calls on clones of this handle wait only for the write
-    /// lock.
+    /// forwarded to the leader, while the transaction holds the write lock: a
+    /// [procedure](Database::call) needs only one round trip. Concurrent calls wait for the write
+    /// lock like statements. A write to the same database within `work` fails immediately.
     ///
     /// If the leader fails, `work` runs again only if its transaction was not committed. Its
     /// result, error or panic reaches the caller only when all data that it read is committed. It
     /// holds the database's write lock, so it should do nothing but SQL: a transaction that stays
-    /// idle for the [idle transaction timeout](crate::NodeBuilder::idle_transaction_timeout) is
-    /// rolled back.
+    /// idle for the [idle transaction timeout](crate::NodeBuilder::idle_transaction_timeout) while
+    /// others wait is rolled back.
     ///
     /// # Errors
     /// Those of `work` and of [`Database::execute`].

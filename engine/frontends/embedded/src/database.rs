@@ -14,6 +14,7 @@ use ringlite_session::ExclusiveSession as _;
 use ringlite_types::{Executed, Reply, Result, Work};
 
 use crate::on_thread::on_thread;
+use crate::registry::Registry;
 
 /// A handle to a database, obtained from [`Node::database`](crate::Node::database).
 ///
@@ -54,12 +55,16 @@ use crate::on_thread::on_thread;
 #[derive(Clone)]
 pub struct Database {
     pub(crate) session: Arc<NodeSession>,
+    pub(crate) procedures: Arc<Registry>,
 }
 
 impl Database {
-    pub(crate) fn new(session: NodeSession) -> Self {
-        let session = Arc::new(session);
-        Self { session }
+    pub(crate) fn new(session: NodeSession, procedures: &Arc<Registry>) -> Self {
+        let (session, procedures) = (Arc::new(session), Arc::clone(procedures));
+        Self {
+            session,
+            procedures,
+        }
     }
 
     /// Returns a handle to the same database with its own session, which starts with this handle's
@@ -87,7 +92,7 @@ impl Database {
     /// `others` does not exist, or is in another shard.
     #[must_use]
     pub fn with_attached(&self, others: &[&str]) -> Self {
-        Self::new(self.session.fork(others))
+        Self::new(self.session.fork(others), &self.procedures)
     }
 
     /// Call this after an error with the code `CODE_STATE_LOST`, and then create the temporary
@@ -239,7 +244,7 @@ impl Database {
 #[doc(hidden)]
 impl From<NodeSession> for Database {
     fn from(session: NodeSession) -> Self {
-        Self::new(session)
+        Self::new(session, &Arc::default())
     }
 }
 

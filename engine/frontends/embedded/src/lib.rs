@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 mod autocommit;
+mod batches;
 mod changes;
 mod closures;
 mod database;
@@ -11,6 +12,8 @@ mod migrations;
 mod node;
 mod on_thread;
 mod open_transaction;
+mod procedures;
+mod registry;
 mod statements;
 mod tx;
 

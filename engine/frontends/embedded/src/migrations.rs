@@ -44,7 +44,7 @@ impl Database {
     /// fails if an applied step differs in more than white space from the given one, or after ten
     /// minutes without a leader or the write lock.
     pub fn migrate(&self, steps: &[impl AsRef<str>]) -> Result<usize> {
-        let database = Self::new(self.session.fork_with_defaults());
+        let database = Self::new(self.session.fork_with_defaults(), &self.procedures);
         let steps: Vec<&str> = steps.iter().map(AsRef::as_ref).collect();
         let read = || database.read(ReadLevel::Linearizable, |tx| count_applied(tx, &steps));
         let mut count = 0;

@@ -23,6 +23,7 @@ use ringlite_types::{NodeAddress, Result};
 
 pub use self::builder::NodeBuilder;
 use crate::database::Database;
+use crate::registry::Registry;
 
 /// A running node, embedded in this process.
 ///
@@ -42,12 +43,17 @@ use crate::database::Database;
 pub struct Node {
     runtime: RunningNode,
     router: Arc<Router>,
+    procedures: Arc<Registry>,
 }
 
 impl Node {
-    fn new(runtime: RunningNode) -> Self {
+    fn new(runtime: RunningNode, procedures: Arc<Registry>) -> Self {
         let router = Arc::new(Router::new(runtime.handle().clone()));
-        Self { runtime, router }
+        Self {
+            runtime,
+            router,
+            procedures,
+        }
     }
 
     /// Returns a builder for a node with the data directory `data`, which is created if missing.
@@ -74,7 +80,7 @@ impl Node {
     /// # Errors
     /// [`Error::NotLeader`] if this node has no such database, and no leader is found within 10 s.
     pub fn database(&self, name: &str) -> Result<Database> {
-        self.router.connect(name).map(Database::new)
+        Ok(Database::new(self.router.connect(name)?, &self.procedures))
     }
 
     /// Creates a database with the given page size. [`Node::database`] creates databases with pages

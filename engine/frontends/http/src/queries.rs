@@ -6,9 +6,10 @@ use std::time::Instant;
 
 use hyper::header::HeaderName;
 use hyper::{Method, StatusCode, header};
-use ringlite_router::{BatchMemory, BatchResults, errors, only_selects};
+use ringlite_router::{BatchResults, errors, only_selects};
 use ringlite_runtime::executor;
 use ringlite_session::machine::WriteId;
+use ringlite_sql::memory::BatchMemory;
 use ringlite_types::{Batch, BatchUse, Error, ErrorKind, StatementResult};
 use rusqlite::ffi;
 

@@ -8,9 +8,9 @@ use std::time::Instant;
 use hyper::StatusCode;
 use ringlite_os::text_file::TextFile;
 use ringlite_replica::request::Request;
-use ringlite_router::{BatchMemory, DedicatedSession};
+use ringlite_router::DedicatedSession;
 use ringlite_runtime::executor;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{BatchMemory, Reservation};
 use ringlite_syntax::dump_load::{
     DumpLoader, STATEMENT_BYTES_MAX, Step, VirtualTable, foreign_key_advice,
 };

@@ -10,8 +10,8 @@ mod streams;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use admission::BatchAdmission;
@@ -19,14 +19,13 @@ use admission::RunningWrite;
 use futures_lite::FutureExt as _;
 pub use reads::{BatchLevel, only_selects};
 use ringlite_node::shard::Shard;
-use ringlite_os::lock;
 use ringlite_replica::request::Request;
 use ringlite_runtime::executor;
 use ringlite_session::machine::{Attempted, Failure};
-use ringlite_sql::memory::{Exhausted, Pressure, Reservation, large_budget_bytes, limit_bytes};
+use ringlite_sql::memory::{Pressure, limit_bytes};
 use ringlite_types::{
-    Account, Batch, BatchUse, Error, MemoryMeter, Nanoseconds, Reply, Result, SessionOptions,
-    StatementResult, Work, WriteTag,
+    Account, Batch, BatchUse, Error, Nanoseconds, Reply, Result, SessionOptions, StatementResult,
+    Work, WriteTag,
 };
 use ringlite_users::Permissions;
 use rusqlite::ffi;
@@ -55,41 +54,6 @@ pub fn errors(results: &BatchResults) -> impl Iterator<Item = &Error> {
         StatementResult::Failed(error) => Some(error),
         _ => None,
     })
-}
-
-/// The memory of a batch's statements and results, within the node's budget.
-#[derive(Debug, Default)]
-pub struct BatchMemory {
-    /// The size of the request, which has its own reservation.
-    request_bytes: usize,
-    statement_bytes: usize,
-    reservation: Mutex<Reservation>,
-}
-
-impl BatchMemory {
-    /// Takes over the reservation of the parsed statements.
-    pub fn new(request_bytes: usize, statements: Reservation) -> Self {
-        Self {
-            request_bytes,
-            statement_bytes: statements.bytes(),
-            reservation: Mutex::new(statements),
-        }
-    }
-
-    /// The bytes that are reserved.
-    pub fn bytes(&self) -> usize {
-        lock(&self.reservation).bytes()
-    }
-}
-
-impl MemoryMeter for BatchMemory {
-    fn set(&self, bytes: usize) -> Result<()> {
-        let bytes = self.statement_bytes + bytes;
-        if self.request_bytes + bytes > large_budget_bytes() {
-            return Err(Exhausted::Always.into());
-        }
-        Ok(lock(&self.reservation).resize(bytes)?)
-    }
 }
 
 /// Runs batches on this node. Its owner routes them to the leader with a [`Route`](crate::Route).

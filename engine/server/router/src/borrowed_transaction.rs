@@ -7,7 +7,7 @@ use futures_lite::future::block_on;
 use ringlite_replica::request::Replied;
 use ringlite_session::machine::{ClientMachine, Destination};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
-use ringlite_types::{Error, Executed, Result, TransactionState, Value};
+use ringlite_types::{Error, Executed, Result, TransactionState, Value, Work};
 
 use crate::local_session::PendingReply;
 use crate::session::NodeSession;
@@ -33,7 +33,7 @@ impl NodeSession {
         if !matches!(place, Some(Destination::Local(_))) {
             return Ok(None);
         }
-        let borrowed = block_on(self.local.borrow_connection(None).wait_with_state());
+        let borrowed = block_on(self.local.borrow_connection(Work::Borrow).wait_with_state());
         let (connection, reply) =
             borrowed.map_err(|replied| self.take_back(replied).err().unwrap_or(Error::Stopped))?;
         Ok(Some(BorrowedTransaction {

@@ -5,26 +5,30 @@
 //! while it waits for a leader, the write lock or its commit.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_lite::future::block_on;
+use ringlite_node::shard::commands::ShardCommand;
+use ringlite_node::shard::nested_writes::Writing;
 use ringlite_node::shard::readers::ReadDatabase;
+use ringlite_os::lock;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_session::machine::{Attempted, Failure, LEADER_TIMEOUT, WriteId};
 use ringlite_session::workers;
+use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::direct::Direct;
-use ringlite_types::Error;
 use ringlite_types::pragmas::Settings;
+use ringlite_types::{Error, Reply, Work};
 
+use crate::caller_span::CallerSpan;
 use crate::cancellation::{CancelOnDrop, Cancellation};
-use crate::local_session::PendingReply;
 use crate::mode::Mode;
 use crate::read_transaction::ReadTransaction;
 use crate::reads::Need;
 use crate::route::Route;
 use crate::session::NodeSession;
+use crate::shard_client::ShardClient;
 use crate::transaction::Transaction;
-use crate::write_queue::WritePermit;
 
 /// Where the statements of a closure run.
 #[derive(Clone, Copy)]
@@ -43,7 +47,6 @@ struct Speculative<T, E> {
     /// Whether SQLite has committed the transaction.
     committed: Result<bool, Error>,
     route: Route,
-    reply: PendingReply,
 }
 
 /// The data that a read-only closure sees.
@@ -74,18 +77,23 @@ impl NodeSession {
         &self,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.check_private_state()?;
+        self.check_write()?;
         let (settings, mode) = (self.calls.settings_for_transaction(), Mode::Blocking);
         self.retry(|| {
             if self.runs_closures_locally() {
-                let permit = block_on(self.writers.acquire())?;
-                let speculative = self.write_directly(permit, &settings, None, &mut work);
-                return block_on(self.await_commit(speculative, mode));
+                let session = block_on(self.closures.get(self.shard(), &self.scope))?;
+                let lent = block_on(session.borrow_connection(Work::Closure).wait());
+                let (connection, reply) = lent.map_err(|it| self.closures.failure(&session, it))?;
+                let speculative = write_directly(self.shard(), &connection, &settings, &mut work);
+                drop(connection);
+                return block_on(self.await_commit(speculative, block_on(reply.wait()), mode));
             }
             // An error here comes after the whole wait for a leader.
             let begun = block_on(self.begin_write(settings, &[], mode));
             let transaction = begun.map_err(Failure::Final)?;
+            let writing = Writing::enter(&self.shard().readers, self.database());
             let result = work(Connection::Write(&transaction));
+            drop(writing);
             block_on(commit_if_ok(transaction, result, mode))
         })
     }
@@ -99,14 +107,17 @@ impl NodeSession {
         self: &Arc<Self>,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        self.check_private_state()?;
-        let (settings, mut work) = (self.calls.settings_for_transaction(), Some(work));
+        self.check_write()?;
+        let (settings, work) = (
+            self.calls.settings_for_transaction(),
+            Arc::new(Mutex::new(work)),
+        );
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
             let attempted = if self.runs_closures_locally() {
-                self.write_locally_async(settings, &mut work).await
+                self.write_locally_async(settings, &work).await
             } else {
-                self.write_on_shard_async(settings, &mut work).await
+                self.write_on_shard_async(settings, &work).await
             };
             if let Some(result) = route.settle(attempted) {
                 return result?;
@@ -116,21 +127,38 @@ impl NodeSession {
     }
 
     async fn write_locally_async<T: Send + 'static, E: From<Error> + Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         settings: Settings,
-        work: &mut Option<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>,
+        work: &Arc<Mutex<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>>,
     ) -> Attempted<Result<T, E>> {
-        let (permit, session) = (self.writers.acquire().await?, Arc::clone(self));
-        let speculative = self.on_worker(work, move |work, cancellation| {
-            session.write_directly(permit, &settings, Some(cancellation), work)
-        });
-        self.await_commit(speculative.await?, Mode::Async).await
+        let session = self.closures.get(self.shard(), &self.scope).await?;
+        let (id, shard) = (session.new_request_id(), Arc::clone(self.shard()));
+        let (awaited, (ran, speculative)) = (CancelOnDrop::default(), flume::bounded(1));
+        // The event loop may drop the job, and must not run the destructors of the application.
+        let (work, cancellation) = (Arc::downgrade(work), awaited.0.clone());
+        let span = CallerSpan::current();
+        let job = move |connection: BorrowedConnection| {
+            let Some(work) = work.upgrade() else { return };
+            let to_stop = Arc::clone(&shard);
+            let stop = move || to_stop.notify(ShardCommand::CancelRead(id));
+            let result = write_directly(&shard, &connection, &settings, |transaction| {
+                let result = cancellation.run(stop, || span.run(|| lock(&work)(transaction)));
+                result.unwrap_or_else(|| Err(Error::interrupted().into()))
+            });
+            drop((work, ran.send(result)));
+        };
+        // In this order, the caller is woken only once.
+        let reply = session.run_closure(id, Box::new(job)).wait().await;
+        match speculative.recv_async().await {
+            Ok(speculative) => self.await_commit(speculative, reply, Mode::Async).await,
+            Err(_) => Err((self.closures).failure(&session, reply.err().unwrap_or(Error::Stopped))),
+        }
     }
 
     async fn write_on_shard_async<T: Send + 'static, E: Send + 'static>(
         &self,
         settings: Settings,
-        work: &mut Option<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>,
+        work: &Arc<Mutex<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>>,
     ) -> Attempted<Result<T, E>> {
         let permit = self.forwarded_writers.acquire().await;
         if self.runs_closures_locally() {
@@ -138,8 +166,10 @@ impl NodeSession {
         }
         let transaction = self.try_begin_write(settings).await?;
         let ran = self.on_worker(work, move |work, cancellation| {
+            let session = transaction.session();
+            let _writing = Writing::enter(&session.shard().readers, session.database());
             let run = || work(Connection::Write(&transaction));
-            let result = cancellation.run(transaction.session().closer(), run);
+            let result = cancellation.run(session.closer(), run);
             Some((result?, transaction))
         });
         let (result, transaction) = ran.await?.ok_or(Error::interrupted())?;
@@ -150,19 +180,17 @@ impl NodeSession {
     /// Calls `run` with the closure, on a thread. Dropping the future cancels it.
     async fn on_worker<Work: Send + 'static, R: Send + 'static>(
         &self,
-        work: &mut Option<Work>,
+        work: &Arc<Mutex<Work>>,
         run: impl FnOnce(&mut Work, &Cancellation) -> R + Send + 'static,
     ) -> Attempted<R> {
-        let mut taken = work.take().expect("each attempt returns the closure");
+        let (work, span) = (Arc::clone(work), CallerSpan::current());
         let (awaited, cores) = (CancelOnDrop::default(), self.shard().cores.clone());
         let cancellation = awaited.0.clone();
         let ran = workers::run(move || {
             let _logs = cores.move_thread();
-            (run(&mut taken, &cancellation), taken)
+            span.run(|| run(&mut lock(&work), &cancellation))
         });
-        let (result, returned) = ran.await.map_err(Failure::Final)?;
-        *work = Some(returned);
-        Ok(result)
+        ran.await.map_err(Failure::Final)
     }
 
     /// Runs `work` in a read-only transaction.
@@ -192,7 +220,8 @@ impl NodeSession {
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
         self.check_private_state()?;
-        let (mut work, mut route) = (Some(work), Route::new(LEADER_TIMEOUT, WriteId::None));
+        let work = Arc::new(Mutex::new(work));
+        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
             let attempt = async {
                 // Each would have a session on the leader while it waits for a thread.
@@ -203,7 +232,7 @@ impl NodeSession {
                 let (snapshot, session) =
                     (self.snapshot(level, Mode::Async).await?, Arc::clone(self));
                 let thread = self.shard().read_closures.acquire_arc().await;
-                let read = self.on_worker(&mut work, move |work, cancellation| {
+                let read = self.on_worker(&work, move |work, cancellation| {
                     let _thread = thread;
                     session.read_snapshot(&snapshot, Some(cancellation), work)
                 });
@@ -309,51 +338,16 @@ impl NodeSession {
         }
     }
 
-    /// Runs `work` on this thread. The next writer starts without waiting for the commit.
-    #[expect(clippy::needless_pass_by_value, reason = "the permit ends here")]
-    fn write_directly<T, E: From<Error>>(
-        &self,
-        permit: WritePermit,
-        settings: &Settings,
-        cancellation: Option<&Cancellation>,
-        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
-    ) -> Speculative<T, E> {
-        let (connection, reply) = permit.connection();
-        let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);
-        let (result, committed) = match connection.begin_with(settings) {
-            Err(error) => (Ok(Err(error.clone().into())), Err(error)),
-            Ok(()) => {
-                let run = AssertUnwindSafe(|| work(Connection::Direct(connection.direct())));
-                let ran = unless_cancelled(cancellation, || permit.revoker(), || catch_unwind(run));
-                let result = ran.unwrap_or_else(|| Ok(Err(Error::interrupted().into())));
-                let commits = matches!(result, Ok(Ok(_)));
-                if commits && let Some(tag) = route.tag(self.shard()) {
-                    connection.set_tag(tag);
-                }
-                match connection.end(commits) {
-                    Err(error) if commits => (result, Err(error)),
-                    _ => (result, Ok(commits)),
-                }
-            }
-        };
-        Speculative {
-            result,
-            committed,
-            route,
-            reply,
-        }
-    }
-
     /// Releases the result, error or panic of a closure once all that it saw is committed.
     async fn await_commit<T, E>(
         &self,
         speculative: Speculative<T, E>,
+        reply: Result<Reply, Error>,
         mode: Mode,
     ) -> Attempted<Result<T, E>> {
-        // The reply is for all transactions that shared the connection.
-        let attempted = match speculative.reply.wait().await {
+        let attempted = match reply {
             Ok(_) => Ok(()),
-            // The last of them was idle for too long, and has got that error itself.
+            // It was idle for too long. Unless it had committed, it has got that error itself.
             Err(error) if error.code() == rusqlite::ffi::SQLITE_ABORT_ROLLBACK => Ok(()),
             Err(Error::OutcomeUnknown) if speculative.committed != Ok(true) => {
                 return Err(Failure::NotExecuted);
@@ -366,6 +360,37 @@ impl NodeSession {
         (self.finish_commit(attempted, speculative.route, mode)).await?;
         speculative.committed?;
         Ok((speculative.result).unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+}
+
+/// Runs `work` as a transaction on this thread.
+fn write_directly<T, E: From<Error>>(
+    shard: &ShardClient,
+    connection: &BorrowedConnection,
+    settings: &Settings,
+    work: impl FnOnce(Connection<'_>) -> Result<T, E>,
+) -> Speculative<T, E> {
+    let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);
+    let (result, committed) = match connection.begin_with(settings) {
+        Err(error) => (Ok(Err(error.clone().into())), Err(error)),
+        Ok(()) => {
+            let _writing = Writing::enter(&shard.readers, connection.database());
+            let run = AssertUnwindSafe(|| work(Connection::Direct(connection.direct())));
+            let result = catch_unwind(run);
+            let commits = matches!(result, Ok(Ok(_)));
+            if commits && let Some(tag) = route.tag(shard) {
+                connection.set_tag(tag);
+            }
+            match connection.end(commits) {
+                Err(error) if commits => (result, Err(error)),
+                _ => (result, Ok(commits)),
+            }
+        }
+    };
+    Speculative {
+        result,
+        committed,
+        route,
     }
 }
 

@@ -22,8 +22,10 @@ extern crate ringlite_os;
 mod administration;
 mod batches;
 mod borrowed_transaction;
+mod caller_span;
 mod cancellation;
 mod changes;
+mod closure_session;
 mod closures;
 mod leader_connection;
 mod local_session;
@@ -37,11 +39,10 @@ mod shard_client;
 mod shortcut;
 mod source_file;
 mod transaction;
-mod write_queue;
 
 pub use batches::{
-    BatchAdmission, BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession,
-    StreamSession, errors, only_selects,
+    BatchAdmission, BatchLevel, BatchResults, BatchRunner, DedicatedSession, StreamSession, errors,
+    only_selects,
 };
 pub use borrowed_transaction::BorrowedTransaction;
 pub use changes::{

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringlite_node::shard::Shard;
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::pending_requests::{Requester, SessionNotes, SharedReply};
+use ringlite_node::shard::lending::{Borrower, Job};
+use ringlite_node::shard::pending_requests::{Requester, SessionNotes};
 use ringlite_replica::request::{Replied, Request};
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{
@@ -122,16 +123,21 @@ impl LocalSession {
     }
 
     /// Borrows the session's SQLite connection for the calling thread. The reply comes when the
-    /// connection is back and its commits are durable, or instead of the connection. `shared` gets
-    /// a copy of it.
-    pub(crate) fn borrow_connection(&self, shared: Option<Arc<SharedReply>>) -> PendingConnection {
+    /// connection is back and its commits are durable, or instead of the connection.
+    pub(crate) fn borrow_connection(&self, work: Work) -> PendingConnection {
         let (borrower, connection) = flume::bounded(1);
-        let request = Request::Sql(Work::Borrow);
-        let reply = self.submit(self.new_request_id(), request, |requester| {
-            (requester.borrower, requester.shared) = (Some(borrower), shared);
+        let reply = self.submit(self.new_request_id(), Request::Sql(work), |requester| {
+            requester.borrower = Some(Borrower::Caller(borrower));
             requester.session = Some(Arc::clone(&self.notes));
         });
         PendingConnection { connection, reply }
+    }
+
+    /// The same for a closure that one of the shard's threads runs.
+    pub(crate) fn run_closure(&self, id: RequestId, job: Job) -> PendingReply {
+        self.submit(id, Request::Sql(Work::Closure), |requester| {
+            requester.borrower = Some(Borrower::Job(job));
+        })
     }
 
     fn submit(

@@ -8,20 +8,23 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use async_lock::Semaphore;
+use ringlite_node::shard::nested_writes::Writing;
 use ringlite_session::machine::{
     AfterLoss, Call, Carryover, ClientMachine, Failure, LEADER_TIMEOUT, WriteId,
 };
-use ringlite_session::{Calls, RemoteSession, Scope};
+use ringlite_session::{Calls, RemoteSession, Scope, SideSession};
+use ringlite_syntax::statement_text::{first_keyword, is_single_read};
+use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{Error, Reply, Result, SessionOptions, Work};
+use ringlite_types::{Error, Reply, Result, SessionOptions, Source, Work};
 
 use self::transport::{LocalState, ViaNode};
 use crate::changes::WatchedDatabase;
+use crate::closure_session::ClosureSession;
 use crate::local_session::LocalSession;
 use crate::mode::Mode;
 use crate::route::{Route, Step};
 use crate::shard_client::{READ_CLOSURES_MAX, ShardClient};
-use crate::write_queue::WriteQueue;
 
 /// One has the write lock, and the others wait for it on the leader.
 const FORWARDED_WRITERS_MAX: usize = 4;
@@ -31,7 +34,8 @@ pub struct NodeSession {
     pub(crate) scope: Arc<Scope>,
     pub(crate) local: Arc<LocalSession>,
     pub(crate) remote: Arc<RemoteSession>,
-    pub(crate) writers: Arc<WriteQueue>,
+    pub(crate) closures: Arc<ClosureSession>,
+    side: Arc<SideSession<Self>>,
     pub(crate) calls: Arc<Calls>,
     local_state: LocalState,
     /// Bound the closures of asynchronous callers that have a session on the leader.
@@ -55,7 +59,8 @@ pub struct NodeSession {
 pub struct InterruptHandle {
     local: Weak<LocalSession>,
     remote: Weak<RemoteSession>,
-    writers: Weak<WriteQueue>,
+    closures: Weak<ClosureSession>,
+    side: Weak<SideSession<NodeSession>>,
     calls: Weak<Calls>,
 }
 
@@ -69,8 +74,11 @@ impl InterruptHandle {
         if let Some(remote) = self.remote.upgrade() {
             remote.interrupt();
         }
-        if let Some(writers) = self.writers.upgrade() {
-            writers.interrupt();
+        if let Some(closures) = self.closures.upgrade() {
+            closures.interrupt();
+        }
+        if let Some(side) = self.side.upgrade().and_then(|side| side.current()) {
+            side.interrupt_handle().interrupt();
         }
         if let Some(local) = self.local.upgrade() {
             local.shard.readers.interrupt(local.id);
@@ -97,7 +105,8 @@ impl NodeSession {
         Self {
             local: Arc::new(LocalSession::new(shard, scope.options)),
             remote: RemoteSession::new(Arc::<ShardClient>::clone(shard), &scope),
-            writers: WriteQueue::new(shard, &scope),
+            closures: Arc::default(),
+            side: Arc::default(),
             calls: Arc::new(Calls::new(settings, after_loss)),
             local_state: LocalState::default(),
             forwarded_writers: Semaphore::new(FORWARDED_WRITERS_MAX),
@@ -230,6 +239,17 @@ impl NodeSession {
             .with(|machine| machine.check_private_state(&mut node, self.is_on_leader()))
     }
 
+    /// The same for a transaction that writes. It must not be within another on this thread.
+    pub(crate) fn check_write(&self) -> Result<()> {
+        Writing::check(&self.shard().readers, self.database())?;
+        self.check_private_state()
+    }
+
+    /// Whether its databases include attached ones, which a procedure on the leader cannot use.
+    pub fn has_attached(&self) -> bool {
+        !self.scope.attached.is_empty()
+    }
+
     /// Whether this node is the leader of its database.
     pub fn is_on_leader(&self) -> bool {
         self.shard().leadership().is_serving()
@@ -268,7 +288,8 @@ impl NodeSession {
         InterruptHandle {
             local: Arc::downgrade(&self.local),
             remote: Arc::downgrade(&self.remote),
-            writers: Arc::downgrade(&self.writers),
+            closures: Arc::downgrade(&self.closures),
+            side: Arc::downgrade(&self.side),
             calls: Arc::downgrade(&self.calls),
         }
     }
@@ -282,11 +303,24 @@ impl NodeSession {
         }
     }
 
-    /// Runs SQL text on the leader, exactly once. Dropping the future cancels a read.
+    /// Runs SQL text, a procedure or an atomic batch on the leader, exactly once. Dropping the
+    /// future cancels a read.
     ///
     /// # Errors
     /// SQLite's, `NotLeader` if nothing was committed, and `OutcomeUnknown`.
     pub async fn run(&self, work: Work, mode: Mode) -> Result<Reply> {
+        if work.is_one_trip_transaction() {
+            self.check_write()?;
+            let fork = |settings| self.derive(self.scope.options, settings, &[]);
+            let side = self.side.get(self, fork)?;
+            return side.run_call(&work, Call::new(&work, false), mode).await;
+        }
+        if let Err(nested) = Writing::check(&self.shard().readers, self.database())
+            && !self.scope.options.is_transaction
+            && may_need_write_lock(&work)
+        {
+            return Err(nested);
+        }
         let call = Call::new(&work, mode == Mode::Async);
         self.run_call(&work, call, mode).await
     }
@@ -299,6 +333,18 @@ impl NodeSession {
         let reply = self.calls.run(&mut transport, work, call).await;
         reply.map_err(|error| self.shard().name_leader(error))
     }
+}
+
+fn may_need_write_lock(work: &Work) -> bool {
+    let (Work::Execute(Source::Text { sql, .. })
+    | Work::Query {
+        source: Source::Text { sql, .. },
+        ..
+    }) = work
+    else {
+        return false;
+    };
+    !is_single_read(sql) && !is_one_of(first_keyword(sql), &["PRAGMA", "EXPLAIN"])
 }
 
 impl Drop for NodeSession {

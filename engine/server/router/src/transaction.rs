@@ -52,7 +52,7 @@ impl NodeSession {
     /// # Errors
     /// Those of [`NodeSession::run`].
     pub async fn begin(&self, others: &[&str], mode: Mode) -> Result<Transaction> {
-        self.check_private_state()?;
+        self.check_write()?;
         let settings = self.calls.settings_for_transaction();
         self.begin_write(settings, others, mode).await
     }
@@ -140,7 +140,7 @@ impl Transaction {
         {
             // Leadership is confirmed and the snapshot is committed, so no reply before the commit
             // has to wait for the shard.
-            let borrowed = session.local.borrow_connection(None).wait().await?;
+            let borrowed = session.local.borrow_connection(Work::Borrow).wait().await?;
             *lock(&self.borrowed) = Some(borrowed);
         }
         Ok(())

@@ -3,16 +3,19 @@
 //! The replica treats this as a writing statement on another thread: it holds the write lock until
 //! the connection is returned, and its commits are captured in the same way.
 
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use ringlite_os::lock;
 use ringlite_replica::request::{MayWrite, Outcome, Ran};
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{DatabaseId, Error, Executed, Reply, RequestId, SessionId, Work, WriteTag};
+use ringlite_types::{DatabaseId, Error, Reply, RequestId, SessionId, Work, WriteId, WriteTag};
 use ringlite_vfs::Capture;
+use rusqlite::ffi;
 
 use super::direct::Direct;
 use super::run::{Finished, Returned};
+use super::schemas::SessionDatabase;
 use super::session::SqlSession;
 use super::workers::WorkerEvent;
 use super::{OffLoopRun, Sql, capture};
@@ -23,7 +26,46 @@ pub struct BorrowedConnection {
     direct: Arc<Direct>,
     request: RequestId,
     run: u64,
+    databases: Arc<[SessionDatabase]>,
     back: flume::Sender<WorkerEvent>,
+    expected: Option<Arc<ExpectedReturn>>,
+}
+
+/// Lets the event loop wait for a connection, so that short transactions follow each other within
+/// one iteration.
+pub struct ExpectedReturn {
+    slot: Mutex<Slot>,
+    is_filled: Condvar,
+}
+
+enum Slot {
+    Awaited,
+    Filled(Returned),
+    /// The connection returns through the channel.
+    Abandoned,
+}
+
+impl ExpectedReturn {
+    /// Waits for up to `time`. After that the connection returns like a run on a worker.
+    pub fn wait(&self, time: Duration) -> Option<Returned> {
+        let is_empty = |slot: &mut Slot| matches!(slot, Slot::Awaited);
+        let waited = (self.is_filled).wait_timeout_while(lock(&self.slot), time, is_empty);
+        let (mut slot, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match std::mem::replace(&mut *slot, Slot::Abandoned) {
+            Slot::Filled(returned) => Some(returned),
+            _ => None,
+        }
+    }
+
+    /// Gives the run back if the event loop no longer waits.
+    fn fill(&self, returned: Returned) -> Option<Returned> {
+        match &mut *lock(&self.slot) {
+            slot @ Slot::Awaited => *slot = Slot::Filled(returned),
+            _ => return Some(returned),
+        }
+        self.is_filled.notify_one();
+        None
+    }
 }
 
 impl BorrowedConnection {
@@ -34,7 +76,40 @@ impl BorrowedConnection {
 
     /// Begins the transaction, with the settings of the session that it belongs to.
     pub fn begin_with(&self, settings: &Settings) -> Result<(), Error> {
-        self.direct.begin(settings)
+        self.direct.begin(Some(settings))
+    }
+
+    /// The name of its database.
+    pub fn database(&self) -> &str {
+        self.databases[0].database.name()
+    }
+
+    /// Makes it return to [`ExpectedReturn::wait`], which the caller must call.
+    pub fn expect_return(&mut self) -> Arc<ExpectedReturn> {
+        Arc::clone(self.expected.insert(Arc::new(ExpectedReturn {
+            slot: Mutex::new(Slot::Awaited),
+            is_filled: Condvar::new(),
+        })))
+    }
+
+    /// Returns it unused. Its request gets this error.
+    pub fn fail(self, error: Error) {
+        self.return_with(Outcome::Failed(error));
+    }
+
+    /// Ends the transaction and the request. If it `commits`, it records `reply` for the write `id`.
+    pub(crate) fn finish(self, reply: Result<Reply, Error>, commits: bool, id: Option<WriteId>) {
+        // First, so that the shard cannot take it back after the commit, and report a rollback.
+        let Some(mut session) = self.direct.take() else {
+            return;
+        };
+        let rows = match &reply {
+            Ok(Reply::Rows(rows)) => Some(rows),
+            _ => None,
+        };
+        let end = |session: &mut SqlSession| session.end_transaction(self.direct.limits(), commits);
+        let ended = session.commit_as(id.filter(|_| commits), rows, end);
+        self.send_back(finished(session, ended.and(reply)));
     }
 
     /// The connection, for the statements of the transaction.
@@ -83,20 +158,27 @@ impl BorrowedConnection {
     }
 
     fn send_back(&self, finished: Finished) {
-        // If the shard has stopped, the connection is dropped here.
-        drop(self.back.send(WorkerEvent::Returned(Returned {
+        let returned = Returned {
             request: self.request,
             run: self.run,
             finished,
             stack: None,
-        })));
+        };
+        let late = match &self.expected {
+            Some(expected) => expected.fill(returned),
+            None => Some(returned),
+        };
+        if let Some(returned) = late {
+            // If the shard has stopped, the connection is dropped here.
+            drop(self.back.send(WorkerEvent::Returned(returned)));
+        }
     }
 }
 
 impl Drop for BorrowedConnection {
     fn drop(&mut self) {
         if let Some((session, ended)) = self.direct.end(false) {
-            self.send_back(finished(session, ended));
+            self.send_back(finished(session, ended.map(Reply::Executed)));
         }
     }
 }
@@ -104,18 +186,26 @@ impl Drop for BorrowedConnection {
 /// Captured commits, by database.
 type Captures = Vec<(DatabaseId, Capture)>;
 
-fn finished(session: Box<SqlSession>, ended: Result<Executed, Error>) -> Finished {
+fn finished(session: Box<SqlSession>, reply: Result<Reply, Error>) -> Finished {
     Finished {
         connection_state: session.connection_state(),
         session,
-        outcome: match ended {
-            Ok(executed) => Outcome::Reply(Reply::Executed(executed)),
-            Err(error) => Outcome::Failed(error),
-        },
+        outcome: reply.map_or_else(Outcome::Failed, Outcome::Reply),
     }
 }
 
 impl Sql {
+    /// The name of the database of a session that is not running.
+    pub fn database_of(&self, session: SessionId) -> Option<&str> {
+        let pool = &self.idle_session(session)?.value().pool;
+        Some(pool.database().database.name())
+    }
+
+    /// How long the event loop may spend on one request.
+    pub fn event_loop_time(&self) -> Duration {
+        self.limits.event_loop_time
+    }
+
     /// Takes back a session's borrowed connection if it has been idle for `time`.
     pub fn end_idle(&mut self, session: SessionId, time: Duration, why: Error) -> Option<Ran> {
         let (request, borrowed) = self.off_loop.get(&session)?.borrowed.as_ref()?;
@@ -131,12 +221,23 @@ impl Sql {
     pub fn lend(
         &mut self,
         request: RequestId,
+        work: &Work,
         may_write: MayWrite,
         back: &flume::Sender<WorkerEvent>,
     ) -> Result<(BorrowedConnection, Captures), Box<Ran>> {
         let lock_wait = std::mem::take(&mut self.lock_wait);
         if may_write == MayWrite::No && self.sessions.contains_key(&request.session) {
-            return Err(self.ended(request, Outcome::NeedsWriteLock(Work::Borrow)));
+            return Err(self.ended(request, Outcome::NeedsWriteLock(work.clone())));
+        }
+        // Only the event loop can commit in several databases.
+        let is_unfit = |it: &SqlSession| it.in_transaction() || it.databases().len() > 1;
+        let own = self
+            .idle_session(request.session)
+            .and_then(|it| it.connected());
+        if work.is_application_code() && own.is_some_and(is_unfit) {
+            let what = "a procedure needs a session without a transaction or attached databases";
+            let error = Error::misuse(ffi::SQLITE_MISUSE, what);
+            return Err(self.ended(request, Outcome::Failed(error)));
         }
         let mut session = (self.take_session(request.session))
             .map_err(|error| self.ended(request, Outcome::Failed(error)))?;
@@ -147,7 +248,7 @@ impl Sql {
         let captures = capture(databases.iter());
         let direct = Arc::new(Direct::new(session, self.limits, true));
         let run = OffLoopRun {
-            databases,
+            databases: Arc::clone(&databases),
             serial: self.runs,
             writes: true,
             is_long: true,
@@ -160,7 +261,9 @@ impl Sql {
             direct,
             request,
             run: self.runs,
+            databases,
             back: back.clone(),
+            expected: None,
         };
         Ok((borrowed, captures))
     }

@@ -56,19 +56,23 @@ impl Direct {
         }
     }
 
+    pub(super) fn limits(&self) -> &RunLimits {
+        &self.limits
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 
-    /// Begins a transaction that may write, as a new session with these settings.
-    pub(super) fn begin(&self, settings: &Settings) -> Result<(), Error> {
+    /// Begins a transaction that may write, as a new session with these settings, or with those of
+    /// its session.
+    pub(super) fn begin(&self, settings: Option<&Settings>) -> Result<(), Error> {
         let mut state = self.lock();
         let session = state.session()?;
         session.begin_direct(&self.limits, true);
         session.stopper().watch.begin_transaction();
-        session.serves_closures = true;
         session.set_counts(SessionCounts::default());
-        session.set_settings(settings)?;
+        session.isolate(settings)?;
         session.run_control(&self.limits, "BEGIN IMMEDIATE")
     }
 
@@ -77,7 +81,7 @@ impl Direct {
         let mut state = self.lock();
         let write = state.write.take();
         let end = |session: &mut SqlSession| session.end_transaction(&self.limits, commits);
-        state.session()?.commit_as(write, end).map(drop)
+        state.session()?.commit_as(write, None, end).map(drop)
     }
 
     /// Sets the id that commits with the transaction.
@@ -258,11 +262,6 @@ impl Direct {
         let result = session.0.expose(&self.limits, work);
         self.lock().session = Ok(session);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-
-    /// Whether another caller's transaction may follow the one that has ended.
-    pub fn is_reusable(&self) -> bool {
-        (self.lock().session()).is_ok_and(|session| session.is_reusable())
     }
 
     /// Compiles a statement, which is kept for its first run.

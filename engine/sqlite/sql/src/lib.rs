@@ -33,6 +33,7 @@ mod long_work;
 pub mod memory;
 mod pinned_pages;
 mod pragmas;
+pub mod procedures;
 mod program;
 pub mod progress;
 pub mod reader;

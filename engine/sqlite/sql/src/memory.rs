@@ -4,6 +4,7 @@
 
 mod account;
 mod admission;
+mod batch;
 mod passwords;
 mod trimming;
 
@@ -17,6 +18,7 @@ pub use account::{
 };
 pub(crate) use account::{has_room_for, is_heap_exceeded};
 use admission::Admitted;
+pub use batch::BatchMemory;
 use bytes::Bytes;
 pub use passwords::PasswordMemory;
 use ringlite_types::{BusyReason, Error};

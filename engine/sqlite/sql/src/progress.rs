@@ -2,13 +2,11 @@
 //!
 //! `docs/FORMAT.md` specifies the encoding.
 
-use std::sync::Arc;
-
 use ringlite_os::printable::shorten;
 use ringlite_types::varint::{put_number, take_number};
 use ringlite_types::{
     BatchProgress, Column, ColumnKind, Error, Executed, Nanoseconds, PackedRows, RowBatch,
-    StatementResult, Value, ValueRef, join_declared_type,
+    StatementResult, ValueRef, join_declared_type,
 };
 
 /// The encoded rows of one write, with their column names, may be this long.
@@ -72,9 +70,18 @@ pub(super) fn lost(counts: Executed) -> Vec<u8> {
 
 /// The progress of a query that has finished.
 pub(super) fn rows(counts: Executed, rows: &RowBatch) -> Vec<u8> {
+    rows_within(counts, rows, ROWS_BYTES_MAX)
+}
+
+/// The progress of a procedure. Its output has a limit of its own, and is never lost.
+pub(super) fn output(counts: Executed, output: &RowBatch) -> Vec<u8> {
+    rows_within(counts, output, usize::MAX)
+}
+
+fn rows_within(counts: Executed, rows: &RowBatch, bytes_max: usize) -> Vec<u8> {
     let mut out = begin(ROWS, counts);
     let values = rows.rows.iter().flatten().map(ValueRef::from);
-    match put_rows(&mut out, &rows.columns, &[], values, ROWS_BYTES_MAX) {
+    match put_rows(&mut out, &rows.columns, &[], values, bytes_max) {
         Some(_) => out,
         None => lost(counts),
     }
@@ -284,7 +291,7 @@ pub(super) fn decode(mut bytes: &[u8], results_max: usize) -> Option<(Executed, 
     };
     let progress = match kind {
         EXECUTED => Progress::Executed,
-        ROWS => Progress::Rows(take_row_batch(from)?),
+        ROWS => Progress::Rows(take_rows(from)?.unpack()),
         FAILED => Progress::Failed(take_error(from)?),
         LOST => Progress::Failed(Error::ResultLost),
         SCRIPT => Progress::Script(take_point(from)?),
@@ -495,24 +502,6 @@ fn take_rows(from: &mut &[u8]) -> Option<PackedRows> {
         rows.push(column, value);
         column = (column + 1).checked_rem(width)?;
     }
-}
-
-fn take_row_batch(from: &mut &[u8]) -> Option<RowBatch> {
-    let packed = take_rows(from)?;
-    let values = packed.values().map(|value| match value {
-        ValueRef::Null => Value::Null,
-        ValueRef::Integer(value) => Value::Integer(value),
-        ValueRef::Real(value) => Value::Real(value),
-        ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
-        ValueRef::Blob(blob) => Value::Blob(blob.to_vec()),
-    });
-    let values: Vec<_> = values.collect();
-    let rows = values.chunks(packed.columns.len().max(1));
-    Some(RowBatch {
-        columns: Arc::clone(&packed.columns),
-        rows: rows.map(<[Value]>::to_vec).collect(),
-        complete: true,
-    })
 }
 
 /// Decodes arbitrary bytes as progress.

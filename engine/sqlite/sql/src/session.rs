@@ -11,6 +11,7 @@
 //! - `exclusive.rs`, for threads that have the session to themselves.
 
 mod adoption;
+mod atomic_batch;
 mod attached;
 mod auto_vacuum;
 mod batch;
@@ -101,8 +102,9 @@ pub(super) struct SqlSession {
     /// Whether an application thread is using it.
     pub(super) was_borrowed: bool,
     was_exposed: bool,
-    /// Whether it runs closures, each as a new session.
-    pub(super) serves_closures: bool,
+    /// Whether it runs a closure, a procedure or an atomic batch. What such a transaction leaves in
+    /// the connection does not reach the session's next one.
+    is_isolated: bool,
     /// The time of its last use, unless it has dropped its caches since.
     pub(super) cached_since: Option<Instant>,
     capture: ChangeCapture,
@@ -124,7 +126,7 @@ impl SqlSession {
             recording: Recording::default(),
             was_borrowed: false,
             was_exposed: false,
-            serves_closures: false,
+            is_isolated: false,
             cached_since: None,
             capture: cached.capture,
             keys: cached.keys,
@@ -147,6 +149,16 @@ impl SqlSession {
     /// Replaces all settings of the connection.
     pub(super) fn set_settings(&mut self, wanted: &Settings) -> Result<(), Error> {
         self.session.configuration.replace(&self.connection, wanted)
+    }
+
+    /// Keeps the effects of the next transaction out of the session, which gets these settings.
+    pub(super) fn isolate(&mut self, settings: Option<&Settings>) -> Result<(), Error> {
+        self.is_isolated = true;
+        if let Some(settings) = settings {
+            self.set_settings(settings)?;
+            self.session.settings = super::authorizer::settings(self.connection.sqlite());
+        }
+        Ok(())
     }
 
     /// Makes the session continue from these counts, for a new client.
@@ -209,7 +221,7 @@ impl SqlSession {
         {
             self.set_counts(counts);
         }
-        if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
+        if work.may_have_write_id() {
             if let Err(error) = self.end_query() {
                 return Outcome::Failed(error);
             }
@@ -230,7 +242,9 @@ impl SqlSession {
         }
         let result = match work {
             Work::Connect { .. } => unreachable!("a connected session is not connected again"),
-            Work::Borrow => unreachable!("a borrowed session runs no work here"),
+            Work::Borrow | Work::Closure => unreachable!("a borrowed session runs no work here"),
+            // It has no record, and the shard has not lent a connection for it.
+            Work::Call { name, .. } => Err(Error::no_procedure(&name)),
             Work::Recorded(_) => unreachable!("the recording was set up before the run"),
             Work::Abandon(_) => unreachable!("the replica turns it into a rollback"),
             Work::Resume(counts) => {
@@ -245,6 +259,7 @@ impl SqlSession {
             Work::Execute(source) => return self.execute(source),
             Work::Query { source, limit } => return self.query(source, limit),
             Work::Batch(batch) => {
+                self.is_isolated |= batch.is_atomic;
                 let outcome = self.batch(batch);
                 return self.store_response(outcome);
             }
@@ -284,7 +299,7 @@ impl SqlSession {
     /// The state of the connection after a run.
     pub(super) fn connection_state(&self) -> ConnectionState {
         // First, because it may load the schema, which takes a snapshot.
-        let has_temporary_objects = self.connection.has_temporary_objects();
+        let has_temporary_objects = !self.is_isolated && self.connection.has_temporary_objects();
         let databases = self.databases();
         let mut snapshots = self.attachments.detached_snapshots().clone();
         self.connection.add_snapshots(&mut snapshots);

@@ -128,7 +128,7 @@ impl Node {
         process.databases.sql.set_limits(limits(leaves));
         if work == Work::Borrow {
             let back = process.program.give_back();
-            let input = match process.databases.sql.lend(request, may_write, &back) {
+            let input = match process.databases.sql.lend(request, &work, may_write, &back) {
                 Ok((lent, captures)) => {
                     self.tally.count(Kind::BorrowedConnection);
                     let writes = true;

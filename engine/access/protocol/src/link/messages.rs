@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use ringlite_types::{
-    Error, Principal, Reply, RowLimit, SessionReport, Source, StatementId, TransactionState, Work,
-    WriteTag, split_declared_types,
+    Batch, BatchStatement, Error, Principal, Reply, RowLimit, SessionReport, Source, StatementId,
+    TransactionState, Work, WriteTag, split_declared_types,
 };
 
 use crate::body::{BodyReader, check_string, put_blob, put_u64};
@@ -69,7 +69,7 @@ pub struct Open {
 }
 
 /// The start of the response to a [`Run`]. One [`Response`] of dqlite's protocol follows, or
-/// several with batches of rows.
+/// several with batches of rows. A batch has an empty one, and then one for each statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunStatus {
     /// The session's transaction after the request; `None` if the request has not reached it.
@@ -108,7 +108,8 @@ pub struct HttpResponse {
     pub headers: Vec<(String, Vec<u8>)>,
 }
 
-const INVALID: WireError = WireError::UnknownRequest { kind: 0 };
+/// The error for a malformed request, or work of an unknown kind.
+pub const INVALID: WireError = WireError::UnknownRequest { kind: 0 };
 
 /// The kinds of work.
 const NO_WORK: u64 = 0;
@@ -119,6 +120,10 @@ const CONTINUE: u64 = 4;
 const END_QUERY: u64 = 5;
 const PREPARE: u64 = 6;
 const FINALIZE: u64 = 7;
+const CALL: u64 = 8;
+const BATCH: u64 = 9;
+/// In place of the number of rows that a statement of a batch must change.
+const ANY_CHANGES: u64 = u64::MAX;
 /// Added to the kind of work.
 const IN_TRANSACTION: u64 = 1 << 8;
 /// A byte of [`RunStatus`], without which version 0.4.0 never adds [`IN_TRANSACTION`].
@@ -238,6 +243,8 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>, in_transaction: bool) -> Res
         Some(Work::Interrupt) => (END_QUERY, 0),
         Some(Work::Prepare { allow_tail, .. }) => (PREPARE, u64::from(*allow_tail)),
         Some(Work::Finalize(statement)) => (FINALIZE, statement.0.into()),
+        Some(Work::Call { .. }) => (CALL, 0),
+        Some(Work::Batch(batch)) if batch.is_atomic => (BATCH, 0),
         Some(other) => unreachable!("{other:?} is not forwarded"),
     };
     put_u64(out, kind | if in_transaction { IN_TRANSACTION } else { 0 });
@@ -245,9 +252,50 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>, in_transaction: bool) -> Res
     match work {
         Some(Work::Execute(source) | Work::Query { source, .. }) => put_source(out, source)?,
         Some(Work::Prepare { sql, .. }) => put_blob(out, sql.as_bytes()),
+        Some(Work::Call { name, input }) => {
+            put_blob(out, name.as_bytes());
+            put_blob(out, input);
+        }
+        Some(Work::Batch(batch)) => put_batch(out, batch)?,
         _ => {}
     }
     Ok(())
+}
+
+fn put_batch(out: &mut Vec<u8>, batch: &Batch) -> Result<(), WireError> {
+    put_u64(out, batch.statements.len() as u64);
+    for (statement, changes) in batch.statements.iter().zip(&*batch.required_changes) {
+        // No statement changes that many rows, so this one still fails.
+        put_u64(
+            out,
+            changes.map_or(ANY_CHANGES, |it| it.min(ANY_CHANGES - 1)),
+        );
+        check_string(&statement.sql, "the SQL")?;
+        put_blob(out, statement.sql.as_bytes());
+        let mut parameters = Vec::new();
+        put_u64(
+            out,
+            tuple::put_parameters(&mut parameters, &statement.parameters)?.into(),
+        );
+        put_blob(out, &parameters);
+    }
+    Ok(())
+}
+
+fn read_batch(reader: &mut BodyReader<'_>) -> Result<Batch, WireError> {
+    let statements = (0..reader.count(4 * WORD_BYTES, "the batch")?).map(|_| {
+        let changes = Some(reader.u64("the changes")?).filter(|it| *it != ANY_CHANGES);
+        let sql = reader.counted_text("the SQL")?.into();
+        let schema = u8::from(reader.u64("the schema of the parameters")? != 0);
+        let parameters = &mut BodyReader::new(reader.blob("the parameters")?);
+        let statement = BatchStatement {
+            sql,
+            parameters: tuple::parameters(parameters, schema)?,
+            named: Vec::new(),
+        };
+        Ok((statement, changes))
+    });
+    statements.collect::<Result<Vec<_>, _>>().map(Batch::atomic)
 }
 
 fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, WireError> {
@@ -270,6 +318,11 @@ fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, Wir
             allow_tail: argument != 0,
         },
         FINALIZE => Work::Finalize(statement_id(argument)?),
+        CALL => Work::Call {
+            name: reader.counted_text("the procedure")?.into(),
+            input: reader.blob("the input")?.into(),
+        },
+        BATCH => Work::Batch(read_batch(reader)?),
         _ => return Err(INVALID),
     }))
 }
@@ -376,13 +429,15 @@ impl RunStatus {
 pub fn decode_reply(mut responses: &[u8], declares_types: bool) -> Option<Result<Reply, Error>> {
     let mut earlier_rows = Vec::new();
     loop {
-        let (header, mut rest) = responses.split_first_chunk::<FRAME_HEADER_BYTES>()?;
-        let header = FrameHeader::parse(*header);
-        let body = rest.split_off(..header.body_bytes(u64::MAX).ok()?)?;
-        responses = rest;
-        let response = Response::decode(header.kind, header.schema, body).ok()?;
-        match response.into_reply()? {
-            Ok(Reply::Rows(batch)) if !rest.is_empty() => earlier_rows.extend(batch.rows),
+        match take_reply(&mut responses)? {
+            Ok(Reply::Done) if !responses.is_empty() => {
+                let mut results = Vec::new();
+                while !responses.is_empty() {
+                    results.push(take_reply(&mut responses)?);
+                }
+                return Some(Ok(Reply::Results(results)));
+            }
+            Ok(Reply::Rows(batch)) if !responses.is_empty() => earlier_rows.extend(batch.rows),
             Ok(Reply::Rows(mut batch)) => {
                 if !earlier_rows.is_empty() {
                     earlier_rows.append(&mut batch.rows);
@@ -396,6 +451,16 @@ pub fn decode_reply(mut responses: &[u8], declares_types: bool) -> Option<Result
             reply => return Some(reply),
         }
     }
+}
+
+fn take_reply(responses: &mut &[u8]) -> Option<Result<Reply, Error>> {
+    let (header, mut rest) = responses.split_first_chunk::<FRAME_HEADER_BYTES>()?;
+    let header = FrameHeader::parse(*header);
+    let body = rest.split_off(..header.body_bytes(u64::MAX).ok()?)?;
+    *responses = rest;
+    Response::decode(header.kind, header.schema, body)
+        .ok()?
+        .into_reply()
 }
 
 impl HttpRequest {

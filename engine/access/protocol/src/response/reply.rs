@@ -32,7 +32,9 @@ impl Response {
                 page_size: u64::from(digest.page_size),
                 digest: digest.digest,
             },
-            Ok(Reply::Joined { .. } | Reply::Batch { .. } | Reply::Done) => Self::Empty,
+            Ok(Reply::Joined { .. } | Reply::Batch { .. } | Reply::Results(_) | Reply::Done) => {
+                Self::Empty
+            }
             Ok(Reply::NotCommitted) => Self::Failure {
                 code: CODE_NOT_COMMITTED,
                 message: "the write was not committed".into(),

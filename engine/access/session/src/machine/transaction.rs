@@ -91,7 +91,8 @@ impl Traits {
         let creates_private = may_change_schema && may_create_private_state(sql);
         let is_attach = |statement| is_one_of(first_keyword(statement), &["ATTACH"]);
         Self {
-            may_autocommit: may_commit(sql, false) && !is_single_read(sql),
+            may_autocommit: work.is_one_trip_transaction()
+                || may_commit(sql, false) && !is_single_read(sql),
             may_commit_transaction: controls && may_commit(sql, true),
             begins,
             ends,

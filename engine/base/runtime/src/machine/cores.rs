@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::thread::JoinHandleExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tracing::span::{EnteredSpan, Span};
@@ -143,6 +145,21 @@ impl WorkerCores {
         let mut affinities = self.affinities.iter();
         affinities.any(|cores| sched_setaffinity(None, cores).is_ok());
         self.logs()
+    }
+
+    /// Moves another thread to these cores.
+    pub fn move_other(&self, thread: &JoinHandle<()>) {
+        let set = |cores: &CpuSet| {
+            // SAFETY: a `CpuSet` is the kernel's bit mask, which is only read during the call. The
+            // handle shows that the thread has been neither joined nor detached.
+            let result = unsafe {
+                let mask = std::ptr::from_ref(cores).cast();
+                libc::pthread_setaffinity_np(thread.as_pthread_t() as _, size_of_val(cores), mask)
+            };
+            result == 0
+        };
+        // The call would apply to this thread instead of one that has ended.
+        _ = !thread.is_finished() && self.affinities.iter().any(set);
     }
 
     /// Attributes this thread's log lines to the node, until the guard is dropped.

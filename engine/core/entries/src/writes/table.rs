@@ -14,11 +14,13 @@ use ringlite_types::{DatabaseId, Owner, WriteId};
 
 use crate::writes::record::{Name, Records, put_record, take_record};
 
-/// The capacities, which are part of format level 6. A record counts as its progress plus
-/// [`RECORD_BYTES`].
+/// The capacities. A record counts as its progress plus [`RECORD_BYTES`]. A member with a smaller
+/// table stays correct, because its horizon covers the records that it lacks.
 pub(super) const KEYS_BYTES_MAX: usize = 1 << 20;
-pub(super) const WRITERS_BYTES_MAX: usize = 256 << 10;
-pub(super) const RECORD_BYTES: usize = 24;
+pub(super) const WRITERS_BYTES_MAX: usize = 8 << 20;
+/// Each manifest has the table, so the writers of ended processes must not fill all those bytes.
+pub(super) const WRITERS_MAX: usize = 11_000;
+const RECORD_BYTES: usize = 24;
 
 /// The entry of a record, and its ordinal in that entry.
 type Position = (LogIndex, u32);
@@ -60,8 +62,8 @@ impl Partition {
         self.by_age.insert(position, id.owner);
     }
 
-    fn evict(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max
+    fn evict(&mut self, bytes_max: usize, count_max: usize) {
+        while (self.bytes > bytes_max || self.records.len() > count_max)
             && let Some(((index, _), owner)) = self.by_age.pop_first()
             && let Some(evicted) = self.records.remove(&owner)
         {
@@ -224,8 +226,8 @@ impl WriteTable {
             }
             ordinal += 1;
         }
-        self.keys.evict(KEYS_BYTES_MAX);
-        self.writers.evict(WRITERS_BYTES_MAX);
+        self.keys.evict(KEYS_BYTES_MAX, usize::MAX);
+        self.writers.evict(WRITERS_BYTES_MAX, WRITERS_MAX);
         Some(())
     }
 

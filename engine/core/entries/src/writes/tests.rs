@@ -3,7 +3,7 @@ use proptest::test_runner::RngSeed;
 use ringlite_raft::{LogIndex, Term};
 use ringlite_types::{Attempt, LogPosition, Owner, PendingWrite, WriteId, WriteIds};
 
-use crate::writes::table::{KEYS_BYTES_MAX, RECORD_BYTES, WRITERS_BYTES_MAX};
+use crate::writes::table::{KEYS_BYTES_MAX, WRITERS_BYTES_MAX, WRITERS_MAX};
 use crate::writes::*;
 
 fn writer(writer: u64, sequence: u32) -> WriteId {
@@ -74,7 +74,7 @@ fn a_write_without_a_record_is_absent_only_after_the_horizon() {
     assert_eq!(sequences, ["expired", "found", "absent"]);
 
     // The reference in this section loses its target before it is applied.
-    let capacity = (WRITERS_BYTES_MAX / RECORD_BYTES) as u64;
+    let capacity = WRITERS_MAX as u64;
     let late = section(&table, 5 + capacity, &[(writer(0, 5), b"")]);
     for number in 1..=capacity {
         commit(&mut table, 3 + number, &[(writer(number, 0), b"")]);

@@ -69,7 +69,7 @@ impl Clients {
     }
 
     /// Takes back borrowed connections that are idle, if other writers or a leadership transfer
-    /// wait for them, or an operator has cancelled their transaction.
+    /// wait for them, or their transaction was cancelled.
     pub(super) fn reclaim_idle_connections(
         &self,
         context: &mut Context,
@@ -82,20 +82,16 @@ impl Clients {
             };
             let (ticks, why) = if session.phase.is_cancelled() {
                 (0, Cause::Cancelled.error())
-            } else if session.ending.is_begun() {
-                // The closure's caller has left. The stop may have come between two statements.
+            } else if session.ending.is_begun() || session.has_interrupted_closure() {
+                // The stop may have come between two statements.
                 context.effects.push_back(Effect::StopRun {
                     session: id,
                     reason: StopReason::Interrupted,
                 });
-                (0, Cause::Idle.error())
+                (0, Error::interrupted())
             } else if admission.is_transferring() {
                 (TRANSFER_IDLE_TICKS, context.not_leader())
-            } else if session.transaction.is_none()
-                || self.is_waited_for(context, admission, &session.databases)
-            {
-                // If no transaction was open when the connection was borrowed, application threads
-                // wait for it among themselves, outside the write queue.
+            } else if self.is_waited_for(context, admission, &session.databases) {
                 (context.config.write_idle_ticks, Cause::Idle.error())
             } else {
                 continue;
@@ -119,11 +115,13 @@ impl Clients {
         let Some(session) = self.sessions.get_mut(&id.session) else {
             return Some(work);
         };
-        if session.is_free_for(id, &work) {
+        // Application code waits for its predecessor in the write queue, like any other writer.
+        if session.is_free_for(id, &work) || work.is_application_code() && session.is_borrowed() {
             return Some(work);
         }
         // A request that ends a transaction is never rejected.
-        if session.waiting.len() >= waiting_max && !matches!(work, Work::Abandon(_)) {
+        let is_bounded = !session.options.is_embedded && !matches!(work, Work::Abandon(_));
+        if is_bounded && session.waiting.len() >= waiting_max {
             self.reject(context, id, Error::busy(BusyReason::SessionQueueFull));
         } else {
             session.waiting.push_back(Waiting {
@@ -163,7 +161,8 @@ impl Clients {
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return;
         };
-        if session.long_run().is_some_and(|run| run.request == request) {
+        if let Some(run) = session.long_run_mut().filter(|run| run.request == request) {
+            run.is_interrupted = true;
             context.effects.push_back(Effect::StopRun {
                 session: request.session,
                 reason: StopReason::Interrupted,

@@ -255,7 +255,7 @@ impl Clients {
         tag: WriteTag,
         progress: Option<Vec<u8>>,
     ) {
-        if !matches!(work, Work::Execute(_) | Work::Query { .. } | Work::Batch(_)) {
+        if !work.may_have_write_id() {
             let what = "only statements can have a write id";
             return self.reject(
                 context,

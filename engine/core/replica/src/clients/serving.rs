@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use ringlite_types::{DatabaseId, Error, Reply, RequestId, SessionId, SessionOptions, Work};
+use ringlite_types::{
+    DatabaseId, Error, FormatLevel, Reply, RequestId, SessionId, SessionOptions, Work,
+};
 
 use super::gate::RunReply;
 use super::retries::Retries;
@@ -66,6 +68,12 @@ impl Clients {
                 self.end_transaction(context, id.session, Cause::BeginFailed);
             }
             return;
+        }
+        if work.is_one_trip_transaction() && context.format_level() < FormatLevel::PROCEDURES {
+            return self.reject(context, id, Error::needs_newer_cluster());
+        }
+        if work.is_application_code() {
+            return self.park(context, id, work, None);
         }
         let Some(work) = self.wait_before_read(context, admission, id, work) else {
             return;
@@ -143,7 +151,8 @@ impl Clients {
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return;
         };
-        if self.queues.longest(&session.databases) >= context.config.write_queue_max {
+        let is_full = self.queues.longest(&session.databases) >= context.config.write_queue_max;
+        if is_full && !session.options.is_embedded {
             self.reject_waiting(
                 context,
                 request,
@@ -155,7 +164,10 @@ impl Clients {
         let wait_ticks =
             own_wait.map_or(context.config.write_wait_ticks, |ticks| ticks.get().into());
         let resumed = session.resumed.take_if(|(resumed, _)| *resumed == request);
-        session.parked.get_or_insert(request);
+        // Application code is in no transaction of the session, so nothing has to wait behind it.
+        if !work.is_application_code() {
+            session.parked.get_or_insert(request);
+        }
         self.queues.park(Parked {
             request,
             work,
@@ -227,6 +239,9 @@ impl Clients {
             self.reject_waiting(context, parked.request, error.clone());
         }
         for id in idle {
+            context
+                .effects
+                .push_back(Effect::ReportIdle { session: id });
             self.end_transaction(context, id, Cause::Idle);
         }
     }
@@ -273,6 +288,19 @@ impl Clients {
         }
         self.retries = Retries::default();
         locked
+    }
+
+    pub(crate) fn has_waiting_writers(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    /// How many requests wait for a write lock, in its queue or behind another of their session.
+    pub(crate) fn waiting_writers(&self) -> usize {
+        if !self.has_waiting_writers() {
+            return 0;
+        }
+        let blocked = self.sessions.values().filter(|it| it.parked.is_some());
+        self.queues.len() + blocked.map(|it| it.waiting.len()).sum::<usize>()
     }
 
     pub(crate) fn is_open(&self, session: SessionId) -> bool {

@@ -36,7 +36,7 @@ impl Run {
             connects: matches!(work, Work::Connect { .. }),
             resumes: matches!(work, Work::Resume(_)),
             is_script: may_be_script(work.unrecorded()),
-            is_borrowed: matches!(work, Work::Borrow),
+            is_borrowed: *work == Work::Borrow || work.is_application_code(),
             prepares: match work {
                 Work::Prepare { sql, .. } => SelectText::of(sql),
                 _ => None,
@@ -181,6 +181,11 @@ impl Session {
         self.run.as_ref().is_some_and(|run| run.is_borrowed)
     }
 
+    /// Whether it runs a closure or a procedure that its caller has interrupted.
+    pub(super) fn has_interrupted_closure(&self) -> bool {
+        self.transaction.is_none() && self.long_run().is_some_and(|run| run.is_interrupted)
+    }
+
     /// Stops waiting for its long run, and returns that run's request.
     pub(super) fn forget_long_run(&mut self) -> Option<RequestId> {
         Some(self.run.as_mut()?.on_worker.take()?.request)
@@ -202,7 +207,7 @@ impl Session {
     /// Whether work need not wait behind a request that waits for the write lock.
     fn may_overtake(&self, work: &Work) -> bool {
         match work.unrecorded() {
-            Work::Continue | Work::Interrupt => true,
+            Work::Continue | Work::Interrupt | Work::Closure | Work::Call { .. } => true,
             Work::Query {
                 source: Source::Text { sql, .. },
                 ..

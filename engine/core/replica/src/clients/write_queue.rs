@@ -130,6 +130,11 @@ impl WriteQueues {
             .copied()
     }
 
+    /// How many requests wait.
+    pub(super) fn len(&self) -> usize {
+        self.parked.len()
+    }
+
     /// Whether no request waits.
     pub(super) fn is_empty(&self) -> bool {
         self.parked.is_empty()

@@ -12,6 +12,16 @@ use crate::members::check_newcomer;
 use crate::{DatabaseStatus, FormatLevels, Guidance, GuidanceStamp, Status};
 
 impl Replica {
+    /// Whether any request waits for a write lock.
+    pub fn has_waiting_writers(&self) -> bool {
+        self.clients.has_waiting_writers()
+    }
+
+    /// How many requests wait for a write lock.
+    pub fn waiting_writers(&self) -> usize {
+        self.clients.waiting_writers()
+    }
+
     /// The replica's status.
     pub fn status(&self) -> Status {
         let names = self.databases.catalogue.names();

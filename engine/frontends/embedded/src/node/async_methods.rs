@@ -47,7 +47,8 @@ impl Node {
     /// See [`Node::database`].
     pub async fn database_async(&self, name: &str) -> Result<Database> {
         let (router, name) = (Arc::clone(&self.router), name.to_owned());
-        on_thread(move || router.connect(&name).map(Database::new)).await?
+        let session = on_thread(move || router.connect(&name)).await??;
+        Ok(Database::new(session, &self.procedures))
     }
 
     /// Async version of [`Node::create_database`].

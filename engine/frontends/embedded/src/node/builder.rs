@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlite_client::{Procedure, ProcedureError};
 use ringlite_node::shard;
 use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
 use ringlite_os::tls::TlsFiles;
@@ -13,8 +14,12 @@ use ringlite_os::transport::Dialer;
 use ringlite_sql::functions::Function;
 use ringlite_types::{FormatLevel, NodeAddress, NodeId};
 use ringlite_vfs::Extension;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::Node;
+use crate::registry::Registry;
+use crate::tx::Tx;
 
 /// Configures and starts a node. Create one with [`Node::builder`](crate::Node::builder).
 ///
@@ -36,16 +41,16 @@ use super::Node;
 /// They can also be [set by name](Self::set) or [loaded from a file](Self::config_file). A later
 /// call overrides an earlier one. Environment variables are not read.
 #[derive(Clone, Debug)]
-pub struct NodeBuilder(NodeSettings);
+pub struct NodeBuilder(NodeSettings, Registry);
 
 impl NodeBuilder {
     pub(super) fn new(data: &Path) -> Self {
-        Self(NodeSettings::new(data))
+        Self::from_settings(NodeSettings::new(data))
     }
 
     #[doc(hidden)]
     pub fn from_settings(settings: NodeSettings) -> Self {
-        Self(settings)
+        Self(settings, Registry::default())
     }
 
     /// Whether the node will listen on any port.
@@ -61,18 +66,24 @@ impl NodeBuilder {
     /// # Errors
     /// Fails if the settings are invalid, or the address or the data directory cannot be used.
     pub fn start(self) -> Result<Node, NodeError> {
-        #[cfg(feature = "backup")]
-        return ringlite_archive::start(self.0, |node, name, file| {
-            ringlite_router::Router::new(node.clone()).restore(name, file, false)
-        })
-        .map(Node::new);
-        #[cfg(not(feature = "backup"))]
-        match self.0.backup == ringlite_node::startup::BackupSettings::default() {
-            true => self.0.start().map(Node::new),
-            false => Err(NodeError::Settings {
-                what: "the backup settings need the Cargo feature `backup` of ringlite".into(),
-            }),
+        let (mut settings, procedures) = (self.0, Arc::new(self.1));
+        if let Some(name) = procedures.duplicate {
+            let what = format!("two procedures have the name {name:?}: rename one of them");
+            return Err(NodeError::Settings { what });
         }
+        settings.procedures = Some(Arc::<Registry>::clone(&procedures));
+        #[cfg(feature = "backup")]
+        let running = ringlite_archive::start(settings, |node, name, file| {
+            ringlite_router::Router::new(node.clone()).restore(name, file, false)
+        })?;
+        #[cfg(not(feature = "backup"))]
+        let running = if settings.backup == ringlite_node::startup::BackupSettings::default() {
+            settings.start()?
+        } else {
+            let what = "the backup settings need the Cargo feature `backup` of ringlite".into();
+            return Err(NodeError::Settings { what });
+        };
+        Ok(Node::new(running, procedures))
     }
 
     /// Backs up all databases and users continuously, to `s3://BUCKET/PREFIX` or a directory. The
@@ -514,6 +525,30 @@ impl NodeBuilder {
         self
     }
 
+    /// Registers a [`Procedure`], which any node or `AsyncClient` can then call. Register the same
+    /// ones on all nodes, since any may become the leader.
+    ///
+    /// `body` runs in a write transaction, which commits if it returns `Ok`. Like a closure of
+    /// [`Database::write`](crate::Database::write), it holds the write lock, and may run more than
+    /// once: it should do nothing but SQL. Its statements have the permissions of its caller.
+    #[must_use]
+    pub fn procedure<Input, Output, Rejection>(
+        mut self,
+        procedure: Procedure<Input, Output, Rejection>,
+        body: impl Fn(&Tx<'_>, Input) -> Result<Output, ProcedureError<Rejection>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self
+    where
+        Input: DeserializeOwned + 'static,
+        Output: Serialize + 'static,
+        Rejection: Serialize + 'static,
+    {
+        self.1.add(procedure, body);
+        self
+    }
+
     /// Enables TLS for connections with clients and other nodes, and rejects plaintext connections.
     /// `files` must include this node's certificate, which must be valid for the host of its
     /// advertised address.
@@ -574,7 +609,7 @@ impl NodeBuilder {
     }
 
     /// Sets how long a write transaction may be idle while other writers wait. It is then rolled
-    /// back, and its next call fails. The default is 10 s.
+    /// back, and its next call fails. The default is 4 s.
     #[must_use]
     pub fn idle_transaction_timeout(mut self, limit: Duration) -> Self {
         self.0.shard.idle_time = limit;

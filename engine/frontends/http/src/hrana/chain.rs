@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use ringlite_router::BatchMemory;
+use ringlite_sql::memory::BatchMemory;
 use ringlite_syntax::statement_kind::StatementKind;
 use ringlite_types::{Batch, BatchUse};
 

@@ -3,9 +3,11 @@
 use std::iter::{repeat_n, repeat_with};
 use std::sync::Arc;
 
-use ringlite_router::{BatchMemory, BatchResults, StreamSession};
+use ringlite_router::{BatchResults, StreamSession};
 use ringlite_session::machine::{Attempted, Failure};
-use ringlite_sql::memory::{Exhausted, Reservation, has_room_for_statement, large_budget_bytes};
+use ringlite_sql::memory::{
+    BatchMemory, Exhausted, Reservation, has_room_for_statement, large_budget_bytes,
+};
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_syntax::statement_text::first_keyword;

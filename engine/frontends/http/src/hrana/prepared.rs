@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringlite_router::BatchMemory;
 use ringlite_runtime::executor;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{BatchMemory, Reservation};
 use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 use ringlite_syntax::statement_text::{ends_transaction, first_keyword, is_script};
 use ringlite_syntax::tokens::{is_one_of, tokens};

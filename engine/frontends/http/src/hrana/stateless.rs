@@ -6,7 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringlite_router::{BatchMemory, BatchResults, only_selects};
+use ringlite_router::{BatchResults, only_selects};
+use ringlite_sql::memory::BatchMemory;
 use ringlite_syntax::statement_kind::StatementKind;
 use ringlite_types::{Batch, BatchUse, Error, SessionCounts, StatementResult};
 

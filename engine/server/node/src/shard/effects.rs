@@ -75,6 +75,7 @@ impl Shard {
                 ticks,
                 why,
             } => self.end_idle(session, ticks, why),
+            Effect::ReportIdle { session } => self.report_idle(session),
             Effect::EndReads {
                 database,
                 ticks,

@@ -15,6 +15,7 @@ use ringlite_protocol::status::{BackupStatus, NodeStatus, ShardStatus, WebhookSt
 use ringlite_raft::{LogIndex, NodeId};
 use ringlite_replica::{Guidance, Impairment};
 use ringlite_sql::functions::Functions;
+use ringlite_sql::procedures::Procedures;
 use ringlite_sql::statistics::Totals;
 use ringlite_types::{Account, Result, ShardPlace, shard_of};
 use ringlite_users::{Permissions, Users};
@@ -39,6 +40,8 @@ pub struct ShardHandle {
     pub positions: Arc<Positions>,
     /// For the metrics.
     pub follower_reads: Arc<FollowerReadCounts>,
+    /// For the metrics too.
+    pub writers: Arc<WriterCounts>,
     /// Those who wait for changes of the shard's databases.
     pub watchers: Arc<Watchers>,
     /// Whether the disk has no space for the log.
@@ -56,6 +59,15 @@ pub struct FollowerReadCounts {
     pub forwarded: AtomicU64,
 }
 
+/// The requests that wait for the write locks of a shard.
+#[derive(Default)]
+pub struct WriterCounts {
+    /// Their number at the last tick.
+    pub waiting: AtomicU64,
+    /// How many have timed out.
+    pub timeouts: AtomicU64,
+}
+
 impl ShardHandle {
     /// The handle of the shard with this number, in the cluster with this id.
     pub fn new(commands: Commands, readers: Arc<Readers>, cluster: u128, shard: u32) -> Self {
@@ -67,6 +79,7 @@ impl ShardHandle {
             readers,
             positions,
             follower_reads: Arc::default(),
+            writers: Arc::default(),
             is_log_exhausted: Arc::default(),
             impairments: Arc::default(),
             watchers: Arc::default(),
@@ -151,6 +164,7 @@ struct Known {
     overwriting: Mutex<Option<u32>>,
     with_full_disk: FullShards,
     functions: Functions,
+    procedures: Option<Arc<dyn Procedures>>,
     statement_totals: Arc<Totals>,
     /// The current warnings of each source.
     warnings: Mutex<BTreeMap<String, Vec<String>>>,
@@ -159,9 +173,10 @@ struct Known {
 }
 
 impl Shards {
-    pub(crate) fn with(functions: Functions) -> Self {
+    pub(crate) fn with(functions: Functions, procedures: Option<Arc<dyn Procedures>>) -> Self {
         Self(Arc::new(Known {
             functions,
+            procedures,
             ..Known::default()
         }))
     }
@@ -169,6 +184,10 @@ impl Shards {
     /// The functions and collations of the application.
     pub fn functions(&self) -> &Functions {
         &self.0.functions
+    }
+
+    pub(super) fn procedures(&self) -> Option<&Arc<dyn Procedures>> {
+        self.0.procedures.as_ref()
     }
 
     pub(crate) fn statement_totals(&self) -> &Arc<Totals> {

@@ -2,6 +2,7 @@
 //! its ticks.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use ringlite_raft::IoId;
@@ -111,6 +112,11 @@ impl Shard {
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);
             self.paused_runs.tick();
+            let waiting = self.with_replica(Replica::waiting_writers) as u64;
+            self.handle()
+                .writers
+                .waiting
+                .store(waiting, Ordering::Relaxed);
             if self.has_leases {
                 self.iterate();
                 continue;

@@ -26,12 +26,14 @@ mod halt;
 pub mod handles;
 mod iteration;
 pub mod leadership;
+pub mod lending;
 pub mod link;
 mod long_pins;
 pub(crate) mod long_work;
 mod manifest;
 mod members;
 mod memory_warning;
+pub mod nested_writes;
 mod pages;
 mod paused_runs;
 mod peer_connections;
@@ -42,6 +44,7 @@ pub mod readers;
 mod reads;
 mod repair;
 mod replica_handle;
+mod runner;
 mod runs;
 mod scouts;
 pub mod snapshots;
@@ -87,6 +90,7 @@ use ringlite_runtime::machine::awake::Awake;
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_sql::Sql;
 use ringlite_types::{NodeAddress, RequestId, ShardPlace};
+use runner::Runner;
 use scouts::Scouts;
 pub(crate) use snapshots::SNAPSHOT_RATE_DEFAULT;
 use snapshots::{Retention, SnapshotReceiver, SnapshotSender};
@@ -124,6 +128,7 @@ pub struct Shard {
     sessions_opened: Cell<u64>,
     requests_submitted: Cell<u64>,
     paused_runs: PausedRuns,
+    runner: Runner,
     scouts: Rc<Scouts>,
     digests: Digests,
     times: CommitTimes,
@@ -199,6 +204,7 @@ impl Shard {
             sessions_opened: Cell::new(0),
             requests_submitted: Cell::new(0),
             paused_runs: PausedRuns::new(&cores.workers)?,
+            runner: Runner::new(&cores.workers),
             scouts: Scouts::new(&sql),
             digests: Digests::default(),
             clock,

@@ -2,23 +2,22 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use ringlite_os::lock;
 use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::request::{Replied, Request};
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor::Signal;
 use ringlite_runtime::slow_commits::Trace;
-use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_types::{
     Error, ErrorKind, Reply, RequestId, Result, SessionId, SessionOptions, SessionReport,
     TransactionState,
 };
 
 use super::Shard;
+use super::lending::Borrower;
 
 /// A request without a reply.
 pub(super) struct Waiting {
@@ -26,8 +25,10 @@ pub(super) struct Waiting {
     pub(super) trace: Trace,
     /// Whether it has committed something that its reply waits for.
     pub(super) commits: bool,
-    /// Whether it has done that without leaving the event loop.
+    /// Whether it has done that on the event loop, or on a borrowed connection.
     pub(super) is_timed: bool,
+    /// When it got that connection.
+    pub(super) lent_at: Option<Instant>,
     pub(super) waiter: Waiter,
 }
 
@@ -39,6 +40,7 @@ impl From<Waiter> for Waiting {
             trace: Trace::new(received_at),
             commits: false,
             is_timed: false,
+            lent_at: None,
             waiter,
         }
     }
@@ -72,9 +74,7 @@ pub struct Requester {
     /// Receives the reply.
     pub reply: flume::Sender<Replied>,
     /// Receives the borrowed connection, if the request is for one.
-    pub borrower: Option<flume::Sender<BorrowedConnection>>,
-    /// Other callers that wait for the same reply.
-    pub shared: Option<Arc<SharedReply>>,
+    pub borrower: Option<Borrower>,
     /// Receives the session's state after the reply.
     pub session: Option<Arc<SessionNotes>>,
 }
@@ -90,61 +90,12 @@ pub struct SessionNotes {
     pub has_state: AtomicBool,
 }
 
-/// Delivers one reply to several callers, including those that subscribe after it has arrived.
-pub struct SharedReply(Mutex<Delivery>);
-
-#[derive(Default)]
-struct Delivery {
-    waiting: Vec<flume::Sender<Replied>>,
-    reply: Option<Replied>,
-    /// Runs when the reply arrives.
-    then: Option<Box<dyn FnOnce() + Send>>,
-}
-
-impl SharedReply {
-    /// `then` runs on the shard's event loop when the reply arrives, and must not block.
-    pub fn and_then(then: impl FnOnce() + Send + 'static) -> Self {
-        Self(Mutex::new(Delivery {
-            then: Some(Box::new(then)),
-            ..Delivery::default()
-        }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Delivery> {
-        lock(&self.0)
-    }
-
-    /// Sends the reply to `waiting`, now or when it arrives.
-    pub fn subscribe(&self, waiting: flume::Sender<Replied>) {
-        let mut delivery = self.lock();
-        match &delivery.reply {
-            // The caller may have left.
-            Some(reply) => drop(waiting.send(reply.clone())),
-            None => delivery.waiting.push(waiting),
-        }
-    }
-
-    fn deliver(&self, reply: &Replied) {
-        let mut delivery = self.lock();
-        delivery.reply = Some(reply.clone());
-        for waiting in delivery.waiting.drain(..) {
-            drop(waiting.send(reply.clone()));
-        }
-        let then = delivery.then.take();
-        drop(delivery);
-        if let Some(then) = then {
-            then();
-        }
-    }
-}
-
 impl Requester {
     /// A caller that only needs the reply.
     pub fn of(reply: flume::Sender<Replied>) -> Self {
         Self {
             reply,
             borrower: None,
-            shared: None,
             session: None,
         }
     }
@@ -160,9 +111,6 @@ impl Requester {
             session
                 .in_transaction
                 .store(in_transaction, Ordering::Relaxed);
-        }
-        if let Some(shared) = self.shared {
-            shared.deliver(&reply);
         }
         self.reply.send(reply).is_ok()
     }
@@ -338,6 +286,10 @@ impl Shard {
                 leader: self.leader(),
             }),
             Err(error) if error.kind() == ErrorKind::WriteLockTimeout => {
+                self.handle()
+                    .writers
+                    .timeouts
+                    .fetch_add(1, Ordering::Relaxed);
                 let mut sql = self.sql.borrow_mut();
                 sql.fail_lock_wait(request.session, waiting.received_at);
                 Err(sql.lock_holder_error(request.session).unwrap_or(error))

@@ -1,5 +1,4 @@
-//! Runs statements for requests: on the event loop, on a worker, or on a borrowed connection (see
-//! [`ringlite_sql::borrowed_connection`]).
+//! Runs statements for requests: on the event loop, or on a worker.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -8,14 +7,13 @@ use ringlite_replica::Input;
 use ringlite_replica::request::{MayWrite, Outcome, Ran};
 use ringlite_runtime::executor;
 use ringlite_runtime::slow_commits::Cause;
-use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::workers::WorkerEvent;
 use ringlite_sql::{Paused, Started, memory};
-use ringlite_types::{Error, RequestId, SessionId, Work};
+use ringlite_types::{RequestId, Work};
 
+use super::Shard;
 use super::fetch::Continuation;
 use super::pending_requests::{Waiter, Waiting};
-use super::{Shard, time_of};
 
 impl Shard {
     /// Runs SQL until it finishes or has used its time on the event loop.
@@ -26,8 +24,8 @@ impl Shard {
             (self.sql.borrow_mut()).end_lock_wait(request.session, waiting.received_at);
             self.scouts.remove(request);
         }
-        if work == Work::Borrow {
-            return self.lend(request, may_write);
+        if self.needs_lending(&work) {
+            return self.lend(request, work, may_write);
         }
         // The reply may wait for a quorum, and a connection counts it only afterwards.
         let is_local = |it: &Waiting| matches!(it.waiter, Waiter::Local(_));
@@ -65,7 +63,7 @@ impl Shard {
     }
 
     /// Records the times of a run that has finished on the event loop with pages to commit.
-    fn time_write(&self, request: RequestId, started_at: Instant) {
+    pub(super) fn time_write(&self, request: RequestId, started_at: Instant) {
         if let Some(waiting) = self.waiters.borrow_mut().get_mut(&request) {
             waiting.is_timed = true;
             let capture = self.sql.borrow().capture_time();
@@ -74,14 +72,14 @@ impl Shard {
     }
 
     /// Records that a request begins to wait for `cause`.
-    fn trace(&self, request: RequestId, cause: Cause, now: Instant) {
+    pub(super) fn trace(&self, request: RequestId, cause: Cause, now: Instant) {
         if let Some(waiting) = self.waiters.borrow_mut().get_mut(&request) {
             waiting.trace.enter(cause, now);
         }
     }
 
     /// Records what a request waits for after a run.
-    fn trace_end(&self, ran: &Ran) {
+    pub(super) fn trace_end(&self, ran: &Ran) {
         if !ran.captures.is_empty() {
             self.times.captured();
         }
@@ -177,53 +175,11 @@ impl Shard {
             }
         };
         if let Some(Input::Ran(ran)) = &input {
+            self.time_lending(ran);
             self.trace_end(ran);
         }
         if let Some(input) = input {
             self.replica.step(input);
-        }
-    }
-
-    /// Lends a connection to the caller of a request, if the request may take the write lock.
-    fn lend(&self, request: RequestId, may_write: MayWrite) {
-        let returns = self.paused_runs.return_channel();
-        let lent = self.sql.borrow_mut().lend(request, may_write, returns);
-        let input = match lent {
-            Ok((connection, captures)) => {
-                self.trace(request, Cause::Sql, Instant::now());
-                self.replica.step(Input::MovedToWorker {
-                    request,
-                    writes: true,
-                });
-                self.send_to_borrower(request, connection);
-                Input::Captured { captures }
-            }
-            Err(ran) => {
-                self.trace_end(&ran);
-                Input::Ran(*ran)
-            }
-        };
-        self.replica.step(input);
-    }
-
-    /// If the caller no longer wants the connection, it returns immediately, or as soon as the
-    /// channel's receiver is dropped, since no sender is left.
-    fn send_to_borrower(&self, request: RequestId, connection: BorrowedConnection) {
-        let mut waiters = self.waiters.borrow_mut();
-        if let Some(waiting) = waiters.get_mut(&request)
-            && let Waiter::Remote(requester) = &mut waiting.waiter
-            && let Some(borrower) = requester.borrower.take()
-        {
-            drop(borrower.send(connection));
-        }
-    }
-
-    /// Takes back a borrowed connection if it has been unused for `ticks`.
-    pub(super) fn end_idle(&self, session: SessionId, ticks: u64, reason: Error) {
-        let time = time_of(ticks);
-        let ended = self.sql.borrow_mut().end_idle(session, time, reason);
-        if let Some(ran) = ended {
-            self.replica.step(Input::Ran(ran));
         }
     }
 }

@@ -88,7 +88,8 @@ impl NodeSettings {
         let vacuum_directory = self.vacuum_directory()?;
         let extensions =
             Extensions::read(std::mem::take(&mut self.extensions)).map_err(settings)?;
-        let shards_of_node = Shards::with(Functions::new(&self.functions).map_err(settings)?);
+        let functions = Functions::new(&self.functions).map_err(settings)?;
+        let shards_of_node = Shards::with(functions, self.procedures.take());
         let tls = self.read_tls()?;
         let at_any_port = listen_at_any_port(&mut self.listen)?;
         let is_port_chosen = at_any_port.is_some();

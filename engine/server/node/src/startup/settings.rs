@@ -21,6 +21,7 @@ use ringlite_os::unexpanded_path;
 use ringlite_raft::FormatLevel;
 use ringlite_sql::RunLimits;
 use ringlite_sql::functions::Function;
+use ringlite_sql::procedures::Procedures;
 use ringlite_types::NodeAddress;
 use ringlite_vfs::Extension;
 
@@ -63,6 +64,7 @@ pub struct NodeSettings {
     pub vacuum_directory: Option<PathBuf>,
     pub extensions: Vec<Extension>,
     pub functions: Vec<Function>,
+    pub procedures: Option<Arc<dyn Procedures>>,
     pub tls_ca: Option<PathBuf>,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
@@ -107,6 +109,7 @@ impl NodeSettings {
             vacuum_directory: None,
             extensions: Vec::new(),
             functions: Vec::new(),
+            procedures: None,
             tls_ca: None,
             tls_cert: None,
             tls_key: None,
@@ -213,7 +216,7 @@ impl Default for ShardSettings {
             limits: RunLimits::default(),
             read_time: Duration::from_secs(30),
             write_wait: Duration::from_secs(5),
-            idle_time: Duration::from_secs(10),
+            idle_time: Duration::from_secs(4),
         }
     }
 }

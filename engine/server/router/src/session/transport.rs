@@ -190,7 +190,8 @@ impl<'a> AbandonGuard<'a> {
     fn new(session: &'a NodeSession, request: RequestId, work: &Work, mode: Mode) -> Self {
         let is_read = mode == Mode::Async && is_read(work);
         // The session of a transaction has no other users.
-        let is_needed = is_read || mode == Mode::Async && !session.scope.options.is_transaction;
+        let may_begin = !session.scope.options.is_transaction && !work.is_one_trip_transaction();
+        let is_needed = is_read || mode == Mode::Async && may_begin;
         Self {
             shard: is_needed.then_some(session.shard()),
             request,

@@ -13,6 +13,7 @@ use ringlite_types::{
 };
 use rusqlite::ffi;
 
+use super::atomic_batch::check_control;
 use super::recording::batch_reply;
 use super::script::Script;
 use super::statement_cache::Ready;
@@ -131,7 +132,7 @@ impl SqlSession {
             let (begun, was_open) = (Instant::now(), self.in_transaction());
             let mut commits = self.connection.watch().commits.count();
             let mut answer = match self.run_statement(statement, batch, &mut commits) {
-                Ok(answer) => answer,
+                Ok(answer) => self.require_changes(batch, answer),
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
                 // The request was cancelled or has timed out, so the other statements do not run.
                 Err(Stop::Failed(error)) if error.is_interrupt() => {
@@ -356,6 +357,7 @@ impl SqlSession {
             let what = "attempt to change database via query operation";
             return Err(Error::misuse(ffi::SQLITE_READONLY, what).into());
         }
+        check_control(batch, statement)?;
         let step = self.start(statement, parameters)?;
         let mut step = self.skip_empty_rows(statement, step)?;
         let returns_rows = batch.usage != BatchUse::Execute

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_types::{Column, Error, Executed, Value, WriteId};
+use ringlite_types::{Column, Error, Executed, RowBatch, Value, WriteId};
 use rusqlite::{Connection, ffi};
 
 use super::script::Script;
@@ -184,16 +184,21 @@ impl SqlSession {
         }
     }
 
-    /// Runs the COMMIT of a borrowed connection as the write `id`.
+    /// Runs the COMMIT of a borrowed connection as the write `id`. A procedure has an `output`.
     pub(crate) fn commit_as<T>(
         &mut self,
         id: Option<WriteId>,
+        output: Option<&RowBatch>,
         commit: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let Some(id) = id else {
             return commit(self);
         };
-        let progress = progress::executed(self.connection.executed_counts());
+        let counts = self.connection.executed_counts();
+        let progress = match output {
+            Some(output) => progress::output(counts, output),
+            None => progress::executed(counts),
+        };
         self.connection.watch().commits.record_with(id, &progress);
         let committed = commit(self);
         self.connection.watch().commits.record_as(None);

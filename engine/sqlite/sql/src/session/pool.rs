@@ -197,8 +197,12 @@ impl SqlSession {
     pub(crate) fn release(mut self: Box<Self>) -> IdleSession {
         let (connection, session) = (&self.connection, &mut self.session);
         session.counts = connection.counts();
-        session.settings = authorizer::settings(connection.sqlite());
-        session.cache_size = authorizer::cache_size(connection.sqlite());
+        let settings = authorizer::settings(connection.sqlite());
+        let cache_size = authorizer::cache_size(connection.sqlite());
+        if !self.is_isolated {
+            (session.settings, session.cache_size) = (settings, cache_size);
+        }
+        let is_configured = (settings, cache_size) == (session.settings, session.cache_size);
         session.postponed = connection.stopper().tracker.take_postponed();
         self.was_borrowed = false;
         let now = Instant::now();
@@ -207,7 +211,7 @@ impl SqlSession {
             return IdleSession::Connected(self);
         }
         // What a closure has left is not for the next one.
-        if self.was_exposed || self.serves_closures && !self.is_reusable() {
+        if self.was_exposed || self.is_isolated && !(is_configured && self.is_reusable()) {
             return IdleSession::Bare(self.session);
         }
         if !self.session.pool.is_shared() || self.connection.has_own_state() {

@@ -13,8 +13,7 @@ use crate::counts;
 
 /// How many temporary objects are traced to their statements at a time.
 const OBJECTS_MAX: usize = 16;
-const SETTING_ADVICE: &str =
-    "its HTTP request, so send it in the same request as the statements that need it, before them";
+const SETTING_ADVICE: &str = "its batch or HTTP request, so send it in the same request as the statements that need it, before them";
 
 impl SqlSession {
     /// Precedes each text of a batch.
@@ -91,8 +90,8 @@ impl SqlSession {
 
 fn is_discarded(name: &str) -> Error {
     let what = format!(
-        "the temporary object {name} was discarded, because it lasts until the end of its HTTP \
-         request: drop it in the same request, or use a permanent table"
+        "the temporary object {name} was discarded, because it lasts until the end of its batch or \
+         HTTP request: drop it in the same request, or use a permanent table"
     );
     Error::misuse(ffi::SQLITE_ERROR, what)
 }

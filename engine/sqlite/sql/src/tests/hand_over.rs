@@ -427,7 +427,11 @@ fn a_borrowed_transaction_that_ends_keeps_the_temporary_tables_of_its_session() 
         serial: 1,
     };
     let (back, returned) = flume::unbounded();
-    drop(sql.lend(request, MayWrite::Anywhere, &back).ok().unwrap());
+    drop(
+        sql.lend(request, &Work::Borrow, MayWrite::Anywhere, &back)
+            .ok()
+            .unwrap(),
+    );
     let Ok(workers::WorkerEvent::Returned(returned)) = returned.try_recv() else {
         panic!("the connection is returned");
     };

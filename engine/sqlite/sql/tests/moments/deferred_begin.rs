@@ -12,6 +12,7 @@ const OPTIONS: SessionOptions = SessionOptions {
     ends_failed_scripts: false,
     is_transaction: false,
     declares_types: false,
+    is_embedded: false,
     write_wait_ticks: None,
 };
 

@@ -262,6 +262,7 @@ impl TestNode {
             Effect::RemoveDatabase { database } => drop(self.sql.remove_database(database)),
             Effect::SetMembers { .. }
             | Effect::EndIdle { .. }
+            | Effect::ReportIdle { .. }
             | Effect::EndReads { .. }
             | Effect::ProbeSpace
             | Effect::CompactLog { .. } => {}

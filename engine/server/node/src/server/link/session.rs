@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_lite::FutureExt as _;
@@ -15,11 +16,11 @@ use ringlite_raft::{NodeId, Term};
 use ringlite_replica::request::Request;
 use ringlite_replica::{Input, Replica};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
+use ringlite_sql::memory::{BatchMemory, Exhausted, Reservation, gathered_bytes_max};
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{
-    Error, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source, TransactionState,
-    Work,
+    Error, Reply, RequestId, Result, RowLimit, SessionId, SessionOptions, Source, StatementResult,
+    TransactionState, Work,
 };
 use ringlite_users::Permissions;
 use rusqlite::ffi;
@@ -260,7 +261,10 @@ impl Session {
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
         let seat = self.take_seat()?;
-        self.options.set(options_of(open.flags, account));
+        let mut options = options_of(open.flags, account);
+        options.is_embedded =
+            options.ends_failed_scripts && !is_client && self.follower.is_trusted();
+        self.options.set(options);
         self.sends_reports.set(open.flags & OPEN_REPORT != 0);
         let create = open.flags & OPEN_EXISTING == 0 && permissions.has(Permissions::CREATE);
         let database = open.database;
@@ -327,7 +331,10 @@ impl Session {
                 },
             };
         }
-        let tag = (run.tag).filter(|_| matches!(work, Work::Execute(_) | Work::Query { .. }));
+        if let Work::Batch(batch) = &mut work {
+            batch.meter = Some(Arc::new(BatchMemory::default()));
+        }
+        let tag = run.tag.filter(|_| work.may_have_write_id());
         let request = Request::run(work, tag, run.in_transaction);
         let id = self.request_id(serial);
         Ok(Some(Submitted {
@@ -460,9 +467,30 @@ async fn send_response(call: &Call, status: RunStatus, reply: Result<Reply>) {
 
 /// Ends the response. If the reply exceeds the memory budget, it reports `if_too_large` instead.
 async fn send_reply(call: &Call, reply: Result<Reply>, if_too_large: Error) {
+    let Ok(Reply::Batch { answers, .. }) = &reply else {
+        return send_part(call, reply, if_too_large, true).await;
+    };
+    let bytes = answers.iter().map(|(answer, _)| match answer {
+        StatementResult::Rows(rows) => rows.unpacked_bytes(),
+        _ => 0,
+    });
+    let results = convert(bytes.sum(), move || reply.map(Reply::into_results));
+    let results = results.await.unwrap_or_default();
+    // A batch that was rolled back must not seem to have lost its rows after a commit.
+    let if_too_large = results.last().and_then(|it| it.as_ref().err().cloned());
+    let if_too_large = if_too_large.unwrap_or(Error::ResultLost);
+    let count = results.len();
+    for (number, result) in std::iter::once(Ok(Reply::Done)).chain(results).enumerate() {
+        send_part(call, result, if_too_large.clone(), number == count).await;
+    }
+}
+
+async fn send_part(call: &Call, reply: Result<Reply>, if_too_large: Error, is_last: bool) {
     let encoded = match encode(reply).await {
         None => encode(Err(if_too_large)).await,
         encoded => encoded,
     };
-    encoded.into_iter().for_each(|bytes| call.send(bytes, true));
+    encoded
+        .into_iter()
+        .for_each(|bytes| call.send(bytes, is_last));
 }

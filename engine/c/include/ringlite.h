@@ -67,6 +67,10 @@
 // objects or attached databases. See ringlite_reset_session.
 #define RINGLITE_CODE_STATE_LOST 11012
 
+// The value of ringlite_error_sqlite_code after a statement of a batch has not changed the
+// required number of rows.
+#define RINGLITE_CODE_CHANGES_DIFFER 11539
+
 // Read level: sees every write that was acknowledged before the read started.
 #define RINGLITE_READ_LINEARIZABLE 0
 
@@ -146,6 +150,28 @@ typedef struct ringlite_changes {
     // The last inserted rowid.
     int64_t last_insert_rowid;
 } ringlite_changes;
+
+// A statement of a batch. Fields that are not needed may be zero.
+typedef struct ringlite_batch_statement {
+    // One statement.
+    const char *sql;
+    // One value for each of its parameters.
+    const struct ringlite_value *values;
+    // The number of values.
+    size_t count;
+    // Whether the batch fails unless the statement changes exactly `changes` rows.
+    bool requires_changes;
+    // The number of rows that it must insert, update or delete.
+    uint64_t changes;
+} ringlite_batch_statement;
+
+// The result of a statement of a batch.
+typedef struct ringlite_batch_result {
+    // Its rows, or NULL if it has no columns. Free them with ringlite_rows_free.
+    struct ringlite_rows *rows;
+    // Its counts, if it has no columns.
+    struct ringlite_changes changes;
+} ringlite_batch_result;
 
 // An SQL function. It stores its result in `result`, which is initially NULL, and returns
 // RINGLITE_OK. Any other code fails the statement, with the TEXT in `result` as the message.
@@ -396,6 +422,18 @@ struct ringlite_value ringlite_text(const char *text);
 // Returns a BLOB value. The bytes are not copied, and must stay valid until the value is used.
 // `bytes` may be NULL if `size` is 0.
 struct ringlite_value ringlite_blob(const void *bytes, size_t size);
+
+// Runs `count` statements as one transaction, in one round trip to the leader. They commit
+// together, exactly once, or not at all. No transaction may be open.
+//
+// `results` is NULL, or an array of `count` results, which are all zero after an error. `failed`
+// is NULL, or gets the index of the statement that has caused the error, and otherwise `count`. A
+// wrong number of changes is RINGLITE_CONSTRAINT, with RINGLITE_CODE_CHANGES_DIFFER.
+int ringlite_batch(const struct ringlite_connection *connection,
+                   const struct ringlite_batch_statement *statements,
+                   size_t count,
+                   struct ringlite_batch_result *results,
+                   size_t *failed);
 
 // Adds an SQL function that takes `arguments` arguments, or any number for -1. Only a
 // `deterministic` one, which gives the same result on all nodes, can be used in an index.

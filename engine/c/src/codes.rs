@@ -32,6 +32,11 @@ pub const RINGLITE_BUG: c_int = 9;
 pub const RINGLITE_CODE_STATE_LOST: c_int = 11012;
 const _: () = assert!(RINGLITE_CODE_STATE_LOST == ringlite_bindings::CODE_STATE_LOST);
 
+/// The value of ringlite_error_sqlite_code after a statement of a batch has not changed the
+/// required number of rows.
+pub const RINGLITE_CODE_CHANGES_DIFFER: c_int = 11539;
+const _: () = assert!(RINGLITE_CODE_CHANGES_DIFFER == ringlite_bindings::CODE_CHANGES_DIFFER);
+
 thread_local! {
     /// The SQLite result code and the message of the last error.
     static LAST: RefCell<Option<(c_int, CString)>> = const { RefCell::new(None) };

@@ -36,7 +36,7 @@ pub struct Connection {
 
 /// SQLite's counters for a connection.
 #[repr(C)]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Changes {
     /// The number of rows changed by the last INSERT, UPDATE or DELETE.
     pub count: u64,
@@ -73,7 +73,7 @@ impl Session {
     }
 
     /// Like [`Session::with`], for work that belongs to the transaction that is open now, if any.
-    fn run<T>(
+    pub(crate) fn run<T>(
         &self,
         work: impl FnOnce(&mut ringlite_bindings::Connection, &mut Waiting) -> Result<T>,
     ) -> Result<T> {
@@ -106,13 +106,13 @@ impl Session {
     }
 }
 
-fn session(connection: Option<&Connection>) -> Result<&Session> {
+pub(crate) fn session(connection: Option<&Connection>) -> Result<&Session> {
     Ok(&non_null(connection, "connection")?.session)
 }
 
 /// # Safety
 /// The pointers must be NULL, or valid as the header requires.
-unsafe fn read_statement(
+pub(crate) unsafe fn read_statement(
     sql: *const c_char,
     values: *const Value,
     count: usize,

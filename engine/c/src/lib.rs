@@ -22,5 +22,6 @@ pub mod statement;
 pub mod rows;
 pub mod value;
 
+pub mod batch;
 pub mod function;
 pub mod log;

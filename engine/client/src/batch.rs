@@ -99,7 +99,15 @@ impl Batch {
             return Ok(Vec::new());
         }
         let batch = ringlite_types::Batch::atomic(self.statements.iter().cloned());
-        let mut results = send(Work::Batch(batch)).await?.into_results();
+        BatchResult::all_of(send(Work::Batch(batch)).await?)
+    }
+}
+
+impl BatchResult {
+    /// The results in the reply to a batch, for Ringlite's own front ends.
+    #[doc(hidden)]
+    pub fn all_of(reply: Reply) -> Result<Vec<Self>, BatchError> {
+        let mut results = reply.into_results();
         // The last one is the cause of a rollback. Only a commit can have lost earlier results.
         let failed = results.iter().rposition(Result::is_err);
         if let Some(Err(error)) = failed.map(|index| results.swap_remove(index)) {
@@ -109,14 +117,12 @@ impl Batch {
             });
         }
         let convert = |reply| match reply {
-            Reply::Executed(executed) => BatchResult::Executed(executed),
-            rows => BatchResult::Rows(Rows::of_reply(rows)),
+            Reply::Executed(executed) => Self::Executed(executed),
+            rows => Self::Rows(Rows::of_reply(rows)),
         };
         Ok(results.into_iter().flatten().map(convert).collect())
     }
-}
 
-impl BatchResult {
     /// Its rows, if the statement has columns.
     pub fn rows(&self) -> Option<&Rows> {
         match self {

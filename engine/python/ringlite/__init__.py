@@ -13,6 +13,7 @@ Example::
 
 from . import _native
 from ._adapters import PrepareProtocol, adapt, adapters, register_adapter
+from ._batch import BatchStatement
 from ._blob import Blob
 from ._changes import Change, ChangeBatch, Changes
 from ._cluster import Cluster
@@ -69,6 +70,7 @@ __all__ = [
     "ROWID",
     "STRING",
     "Aggregate",
+    "BatchStatement",
     "Binary",
     "Blob",
     "Change",

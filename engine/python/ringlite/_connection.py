@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Literal, NoReturn, Self, overload
 
 from . import _errors, _native, _process
+from ._batch import BatchItem, run_batch
 from ._blob import Blob
 from ._constants import LEGACY_TRANSACTION_CONTROL
 from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, Converter
@@ -312,6 +313,14 @@ class Connection:
     def executescript(self, script: str, /) -> Cursor:
         """Calls Cursor.executescript on a new cursor."""
         return Cursor(self).executescript(script)
+
+    def batch(self, statements: Iterable[BatchItem], /) -> list[Cursor]:
+        """Runs statements as one transaction in one round trip, and returns a cursor for each.
+
+        Each is SQL, (sql, parameters) or a BatchStatement. They commit together, exactly once, or
+        not at all. An exception has the batch_index of its statement. No transaction may be open.
+        """
+        return run_batch(self, statements)
 
     def begin(self) -> None:
         """Starts a write transaction now, so that its reads cannot change before it writes."""

@@ -18,7 +18,7 @@ Values = tuple[Any, ...]
 converters: dict[str, Converter] = {}
 
 # The subquery makes SQLite reload the schema if another session has changed it.
-_DECLARED_TYPES = _native.Statement(
+DECLARED_TYPES = _native.Statement(
     "SELECT ringlite_declared_types(?) WHERE (SELECT 1 FROM sqlite_schema LIMIT 0) IS NULL"
 )
 _TYPE_IN_NAME = re.compile(r"\[([^\[\]]*)\]")
@@ -32,7 +32,7 @@ def register_converter(name: str, converter: Converter, /) -> None:
 
 def declared_types(session: _native.Session, sql: str) -> list[str | None]:
     """Returns each result column's declared type. Any client may alter it, so it is not cached."""
-    _, [(text,)] = session.query(_DECLARED_TYPES, (sql,), True)
+    _, [(text,)] = session.query(DECLARED_TYPES, (sql,), True)
     types: list[str | None] = json.loads(text)
     return types
 

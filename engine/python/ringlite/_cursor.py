@@ -23,7 +23,7 @@ RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
 OUTCOME_UNKNOWN = 10500
 Column = tuple[str, str | None, None, None, None, None, None]
 
-_statement = functools.lru_cache(maxsize=128)(_native.Statement)
+cached_statement = functools.lru_cache(maxsize=128)(_native.Statement)
 _CLOSED = "the cursor is closed: make another one"
 _NO_ROWS: Iterator[tuple[Any, ...]] = iter(())
 
@@ -100,7 +100,7 @@ class Cursor:
             self._forget()
             session.check_losses(losses)
             try:
-                statement = _statement(sql)
+                statement = cached_statement(sql)
             except DatabaseError:
                 if inlined := inline_excess(sql, parameters):
                     sql, parameters = inlined
@@ -169,6 +169,19 @@ class Cursor:
             rows = iter(first)
         if needs_types and first and declared is None:
             declared = _converters.declared_types(session, sql)
+        self._set_rows(statement, names, first, rows, declared)
+
+    def _set_rows(
+        self,
+        statement: _native.Statement,
+        names: tuple[str, ...],
+        first: list[tuple[Any, ...]],
+        rows: Iterator[tuple[Any, ...]],
+        declared: Sequence[str | None] | None,
+    ) -> None:
+        """Makes the rows of a query its result. They start with first."""
+        connection = self._connection
+        detect_types = connection._detect_types | self._detect_types
         convert = _converters.row_converter(names, declared, detect_types, connection.text_factory)
         if detect_types & _converters.PARSE_COLNAMES:
             names = _converters.without_types(names)
@@ -186,7 +199,7 @@ class Cursor:
         with turn:
             self._forget()
             connection._session.check_losses(losses)
-            statement = _statement(sql)
+            statement = cached_statement(sql)
             if not statement.changes_rows:
                 raise ProgrammingError(
                     "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"

@@ -16,6 +16,8 @@ class Error(Exception):
     """SQLite's extended result code, where the node or SQLite has refused something."""
     sqlite_errorname: str | None = None
     """The name of that code, or of its primary code if SQLite does not define it."""
+    batch_index: int | None = None
+    """After Connection.batch, the index of the statement that has failed, if it was one."""
 
 
 class InterfaceError(Error):

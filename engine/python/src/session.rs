@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::sync::{Mutex, TryLockError};
 
+use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
 use ringlite_bindings::{
-    Column, Connection, Error, Interrupter, Losses, OfProcess, ReadLevel, Result, Waiting,
+    BatchResult, BatchStatement, Column, Connection, Error, Interrupter, Losses, OfProcess,
+    ReadLevel, Result, Waiting,
 };
 use ringlite_syntax::statement_kind::{StatementKind, StatementText};
 
@@ -183,6 +185,40 @@ impl Session {
             to_names(py, rows.columns())?,
             to_list(py, rows.into_values())?,
         ))
+    }
+
+    /// Returns for each statement the names of its columns and its rows, or else its counts.
+    fn batch<'py>(
+        &self,
+        py: Python<'py>,
+        items: Vec<(Bound<'py, Statement>, Bound<'py, PyAny>, Option<u64>)>,
+    ) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let blame = |error: PyErr, index: Option<usize>| {
+            drop(error.value(py).setattr("batch_index", index));
+            error
+        };
+        let mut statements = Vec::with_capacity(items.len());
+        for (index, (statement, parameters, required_changes)) in items.iter().enumerate() {
+            let text = &statement.get().text;
+            let values = to_values(text.parameters(), parameters);
+            statements.push(BatchStatement {
+                text,
+                values: values.map_err(|error| blame(error, Some(index)))?,
+                required_changes: *required_changes,
+            });
+        }
+        let ran = interruptible(py, |waiting| {
+            self.with(|connection| Ok(connection.batch(statements, waiting)))
+        })?;
+        let results = ran.map_err(|it| blame(to_exception(py, it.error), it.index))?;
+        let convert = |result| match result {
+            BatchResult::Executed(it) => (it.changes, it.last_insert_rowid).into_bound_py_any(py),
+            BatchResult::Rows(rows) => {
+                let names = to_names(py, rows.columns())?;
+                (names, to_list(py, rows.into_values())?).into_bound_py_any(py)
+            }
+        };
+        results.into_iter().map(convert).collect()
     }
 
     /// Returns the names of the columns, the first rows, and whether these are all.

@@ -154,7 +154,8 @@ fn it_is_not_reclaimed_however_long_it_is_idle() {
     let written = database.write(|tx| {
         tx.with_connection(|connection| {
             // This waits for three times the idle timeout.
-            let waiter = other.execute("INSERT INTO t VALUES (2)", ());
+            let write = || other.execute("INSERT INTO t VALUES (2)", ());
+            let waiter = std::thread::scope(|scope| scope.spawn(write).join().unwrap());
             assert_eq!(waiter.unwrap_err().kind(), ErrorKind::WriteLockTimeout);
             insert(connection, 1)
         })

@@ -1,7 +1,7 @@
 //! Closures, procedures and batches wait for the write lock like statements.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once};
 use ringlite::rusqlite::ffi;
@@ -12,22 +12,24 @@ use ringlite::{
 use crate::embedded_cluster::Cluster;
 
 const INSERT: &str = "INSERT INTO t VALUES (?)";
+const ENDLESS: &str =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 const ADD: Procedure<i64, ()> = Procedure::new("add");
 
 fn with_add(builder: NodeBuilder) -> NodeBuilder {
     builder.procedure(ADD, |tx, x| Ok(tx.execute(INSERT, [x]).map(drop)?))
 }
 
-fn start(
-    configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
-) -> (tempfile::TempDir, Node, Database) {
-    let directory = tempfile::tempdir().unwrap();
-    let node = configure(with_add(Node::builder(directory.path())))
-        .start()
-        .unwrap();
+fn start(configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> (Node, Database) {
+    let node = Node::temporary_with(|builder| configure(with_add(builder))).unwrap();
     let database = node.database("app").unwrap();
     database.execute_batch("CREATE TABLE t (x)").unwrap();
-    (directory, node, database)
+    (node, database)
+}
+
+fn patient(builder: NodeBuilder) -> NodeBuilder {
+    let long = Duration::from_secs(600);
+    builder.idle_transaction_timeout(long).busy_timeout(long)
 }
 
 const KINDS: i64 = 4;
@@ -59,7 +61,7 @@ fn numbers(database: &Database) -> Vec<i64> {
 
 #[test]
 fn all_kinds_of_writes_run_in_the_order_of_their_arrival() {
-    let (_directory, _node, database) = start(|it| it.busy_timeout(Duration::from_secs(60)));
+    let (_node, database) = start(patient);
     let handles = Vec::from_iter((0..3 * KINDS).map(|_| database.new_session()));
     for (x, handle) in (0..).zip(&handles) {
         // This opens its sessions.
@@ -82,10 +84,7 @@ fn all_kinds_of_writes_run_in_the_order_of_their_arrival() {
 
 #[test]
 fn all_kinds_of_writes_time_out_behind_a_closure_of_their_own_handle() {
-    let (_directory, _node, database) = start(|it| {
-        let it = it.idle_transaction_timeout(Duration::from_secs(600));
-        it.busy_timeout(Duration::from_millis(50))
-    });
+    let (_node, database) = start(|it| patient(it).busy_timeout(Duration::from_millis(50)));
     let kinds = |error: Result<(), Error>| error.unwrap_err().kind();
     let closure = database.write(|tx| {
         let others = || {
@@ -104,10 +103,7 @@ fn all_kinds_of_writes_time_out_behind_a_closure_of_their_own_handle() {
 
 #[test]
 fn embedded_callers_beyond_the_bound_of_the_queue_wait() {
-    let (_directory, _node, database) = start(|it| {
-        let it = it.idle_transaction_timeout(Duration::from_secs(600));
-        it.busy_timeout(Duration::from_secs(600))
-    });
+    let (_node, database) = start(patient);
     block_on(insert(&database, 2)).unwrap();
     let holder = database.begin().unwrap();
     let mut calls = Vec::from_iter((0..5_000).map(|_| Box::pin(insert(&database, 2))));
@@ -175,4 +171,88 @@ fn an_async_closure_runs_in_the_span_of_its_caller() {
             assert_eq!(block_on(read), Ok(Some("request")));
         }
     });
+}
+
+#[test]
+fn closures_that_wait_on_a_follower_time_out_together() {
+    const TIMEOUT: Duration = Duration::from_millis(500);
+    const CLOSURES: u32 = 200;
+    let cluster = Cluster::start_each(|_, it| patient(it).busy_timeout(TIMEOUT));
+    let _holder = cluster.leader().database("app").unwrap().begin().unwrap();
+    let (database, began) = (
+        cluster.followers()[0].database("app").unwrap(),
+        Instant::now(),
+    );
+    std::thread::scope(|scope| {
+        for _ in 0..CLOSURES {
+            scope.spawn(|| {
+                let failed = block_on(insert(&database, 1)).unwrap_err();
+                assert_eq!(failed.kind(), ErrorKind::WriteLockTimeout);
+            });
+        }
+    });
+    // Four at a time have a session on the leader.
+    assert!(began.elapsed() < TIMEOUT * CLOSURES / 4);
+}
+
+#[test]
+fn a_call_that_waits_at_its_deadline_never_runs() {
+    let cluster = Cluster::start_each(|_, it| patient(with_add(it)));
+    let leader = cluster.leader().database("app").unwrap();
+    let holder = leader.begin().unwrap();
+    for node in [cluster.leader(), cluster.followers()[0]] {
+        let database = node.database("app").unwrap();
+        for x in 0..KINDS + 2 {
+            let deadline = Instant::now() + Duration::from_millis(50);
+            let urgent = database.with_deadline(deadline);
+            let failed = match x - KINDS {
+                0 => urgent.write(|tx| tx.execute(INSERT, [x]).map(drop)),
+                1 => urgent.begin().map(drop),
+                _ => block_on(insert(&urgent, x)),
+            };
+            assert!(Instant::now() >= deadline);
+            // A slow machine may not report the interrupt in time.
+            let error = failed.unwrap_err();
+            assert!(
+                error.is_interrupt() || error == Error::OutcomeUnknown,
+                "{x}: {error}"
+            );
+            assert!(urgent.query("SELECT 1", ()).unwrap_err().is_interrupt());
+        }
+        // It follows the interrupts to the leader.
+        block_on(database.execute_async("PRAGMA foreign_keys = ON", ())).unwrap();
+    }
+    holder.commit().unwrap();
+    let relaxed = leader.with_deadline(Instant::now() + Duration::from_secs(600));
+    (0..KINDS).for_each(|x| block_on(insert(&relaxed, x)).unwrap());
+    assert_eq!(numbers(&leader), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_transaction_that_runs_at_its_deadline_is_rolled_back() {
+    let (_node, database) = start(patient);
+    let urgent = database.with_deadline(Instant::now() + Duration::from_millis(50));
+    let failed = urgent.write(|tx| {
+        tx.execute(INSERT, [1])?;
+        tx.query_row(ENDLESS, (), |_| Ok(()))
+    });
+    assert!(failed.unwrap_err().is_interrupt());
+    assert_eq!(numbers(&database), [0; 0]);
+}
+
+#[test]
+fn a_slow_read_delays_no_call_of_a_clone() {
+    let (_node, database) = start(|it| it.statement_timeout(Duration::ZERO));
+    let clone = database.clone();
+    let mut slow = [(); 2].map(|()| Box::pin(clone.query_async(ENDLESS, ())));
+    for x in 1..4 {
+        slow.iter_mut()
+            .for_each(|read| assert!(block_on(poll_once(read)).is_none()));
+        database.execute(INSERT, [x]).unwrap();
+        let read = database.query_as_async("SELECT last_insert_rowid(), max(x) FROM t", ());
+        assert_eq!(block_on(read), Ok(vec![(x, x)]));
+    }
+    database.interrupt_handle().interrupt();
+    slow.into_iter()
+        .for_each(|read| assert!(block_on(read).unwrap_err().is_interrupt()));
 }

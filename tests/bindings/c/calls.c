@@ -105,6 +105,34 @@ static void a_transaction_is_whole_or_nothing(ringlite_connection *db, ringlite_
     CHECK(!ringlite_in_transaction(db) && integer(db, "SELECT sum(id) FROM t") == 2);
 }
 
+static void a_batch_is_whole_or_nothing(ringlite_connection *db) {
+    ringlite_value left = ringlite_integer(1), got;
+    ringlite_batch_statement statements[] = {
+        {.sql = "INSERT INTO orders VALUES ('tea')"},
+        {.sql = "UPDATE stock SET count = count - 1 WHERE count >= ?",
+         .values = &left,
+         .count = 1,
+         .requires_changes = true,
+         .changes = 1},
+        {.sql = "SELECT count FROM stock"}};
+    ringlite_batch_result results[3];
+    size_t failed;
+    OK(ringlite_execute_script(db, "CREATE TABLE orders (item); "
+                                   "CREATE TABLE stock AS SELECT 1 AS count"));
+    OK(ringlite_batch(db, statements, 3, results, &failed));
+    CHECK(failed == 3 && !results[0].rows && results[0].changes.last_insert_rowid == 1);
+    OK(ringlite_rows_get(results[2].rows, 0, 0, &got));
+    CHECK(results[1].changes.count == 1 && got.type == RINGLITE_INTEGER && got.integer == 0);
+    ringlite_rows_free(results[2].rows);
+    FAILS(ringlite_batch(db, statements, 3, results, &failed), RINGLITE_CONSTRAINT, "must be 1");
+    CHECK(ringlite_error_sqlite_code() == RINGLITE_CODE_CHANGES_DIFFER);
+    CHECK(failed == 1 && !results[2].rows && integer(db, "SELECT count(*) FROM orders") == 1);
+    statements[2].sql = NULL;
+    FAILS(ringlite_batch(db, statements, 3, NULL, &failed), RINGLITE_MISUSE, "NULL");
+    CHECK(failed == 2);
+    OK(ringlite_batch(db, NULL, 0, NULL, NULL));
+}
+
 static atomic_bool has_ended;
 
 static void *run_endless(void *db) {
@@ -192,6 +220,7 @@ static void use(ringlite_node *node, const char *database) {
     edge_values_keep_their_bits(db);
     a_statement_runs_again_with_other_values(db);
     a_transaction_is_whole_or_nothing(db, other);
+    a_batch_is_whole_or_nothing(db);
     another_thread_stops_a_statement(db);
     threads_share_a_connection(db);
     waiting_threads_fail_with_their_transaction(db);

@@ -1,5 +1,7 @@
 //! What a session is opened with, wherever that happens.
 
+use std::time::Instant;
+
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::statement_text::is_single_read;
 use ringlite_types::{RowLimit, SessionCounts, SessionOptions, Source, Value, Work};
@@ -15,6 +17,8 @@ pub struct Scope {
     pub attached: Vec<String>,
     /// How the leader treats it.
     pub options: SessionOptions,
+    /// When its calls are interrupted. Only a node's sessions have one.
+    pub deadline: Option<Instant>,
 }
 
 impl Scope {
@@ -24,6 +28,7 @@ impl Scope {
             database: database.to_owned(),
             attached: Vec::new(),
             options,
+            deadline: None,
         }
     }
 

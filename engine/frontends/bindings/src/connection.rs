@@ -1,5 +1,6 @@
 //! A session in one database, with the semantics of a SQLite connection.
 
+mod batch;
 mod streaming;
 
 use std::fmt;
@@ -17,6 +18,7 @@ use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::{Executed, SessionOptions, Value, Work};
 use rusqlite::ffi;
 
+pub use self::batch::{BatchError, BatchStatement};
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};
 use crate::{Error, ErrorKind, Losses, Node, Result, Waiting};

@@ -14,13 +14,15 @@ mod process;
 mod settings;
 mod waiting;
 
-pub use connection::{Connection, Interrupter};
+pub use connection::{BatchError, BatchStatement, Connection, Interrupter};
 pub use error::{Error, ErrorKind, Result};
 pub use losses::Losses;
 pub use node::Node;
 pub use process::{OfProcess, check_process};
 pub use ringlite_changes::{Change, ChangeBatch, ChangedRow, ChangedTable};
-pub use ringlite_client::{CODE_STATE_LOST, Column, Position, ReadLevel, Rows, Value};
+pub use ringlite_client::{
+    BatchResult, CODE_CHANGES_DIFFER, CODE_STATE_LOST, Column, Position, ReadLevel, Rows, Value,
+};
 pub use ringlite_embedded::Changes;
 pub use ringlite_router::ChangeStart;
 pub use ringlite_sql::functions::{Aggregate, Function, FunctionResult};

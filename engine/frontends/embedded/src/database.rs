@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_lite::future::block_on;
 use ringlite_client::{Params, Rows};
@@ -34,10 +35,11 @@ use crate::registry::Registry;
 ///
 /// # Sessions and threads
 ///
-/// Clones are cheap and may be used concurrently from any thread. They share one session, so a slow
-/// statement delays the others. For an independent session, use [`Database::new_session`] or call
-/// [`Node::database`](crate::Node::database) again. Async statements take effect in the order in
-/// which they are first polled. Concurrent writes share commits.
+/// Clones are cheap and may be used concurrently from any thread. They share one session. A slow
+/// read does not delay other calls, unless that session has a transaction, temporary objects or
+/// unanswered writes. For an independent session, use [`Database::new_session`] or call
+/// [`Node::database`](crate::Node::database) again. Async statements take effect after the writes
+/// that were first polled before them. Concurrent writes share commits.
 ///
 /// PRAGMAs such as `foreign_keys` apply to all later calls and transactions of the handle, also
 /// after a leader change.
@@ -72,6 +74,26 @@ impl Database {
     #[must_use]
     pub fn new_session(&self) -> Self {
         self.with_attached(&[])
+    }
+
+    /// Like [`Database::new_session`], for calls that must end by `deadline`.
+    ///
+    /// At that time, a call that waits for a leader or the write lock, or is still running, is
+    /// interrupted: it fails with `SQLITE_INTERRUPT`, and its transaction is rolled back. So do all
+    /// later calls. A call that does not learn within another 300 ms whether it has committed
+    /// returns `Error::OutcomeUnknown`.
+    ///
+    /// ```no_run
+    /// # use std::time::{Duration, Instant};
+    /// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+    /// let urgent = database.with_deadline(Instant::now() + Duration::from_millis(200));
+    /// urgent.execute("INSERT INTO bids (amount) VALUES (?)", [25])?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Instant) -> Self {
+        Self::new(self.session.fork_until(deadline), &self.procedures)
     }
 
     /// Like [`Database::new_session`], with the databases `others` attached under their names, as

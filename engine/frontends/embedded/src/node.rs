@@ -20,6 +20,7 @@ use ringlite_router::Router;
 use ringlite_types::Error;
 use ringlite_types::statistics::StageTimes;
 use ringlite_types::{NodeAddress, Result};
+use tempfile::TempDir;
 
 pub use self::builder::NodeBuilder;
 use crate::database::Database;
@@ -44,6 +45,8 @@ pub struct Node {
     runtime: RunningNode,
     router: Arc<Router>,
     procedures: Arc<Registry>,
+    /// Removed after the node has stopped.
+    directory: Option<TempDir>,
 }
 
 impl Node {
@@ -53,12 +56,43 @@ impl Node {
             runtime,
             router,
             procedures,
+            directory: None,
         }
     }
 
     /// Returns a builder for a node with the data directory `data`, which is created if missing.
     pub fn builder(data: impl AsRef<Path>) -> NodeBuilder {
         NodeBuilder::new(data.as_ref())
+    }
+
+    /// Starts a node for a test. It has no port, and its data is deleted when it stops.
+    ///
+    /// ```
+    /// let node = ringlite::Node::temporary()?;
+    /// node.database("app")?.execute("CREATE TABLE pets (name TEXT)", ())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`NodeBuilder::start`].
+    pub fn temporary() -> std::result::Result<Self, NodeError> {
+        Self::temporary_with(|builder| builder)
+    }
+
+    /// Like [`Node::temporary`], with the procedures and settings that `configure` adds.
+    ///
+    /// # Errors
+    /// Those of [`NodeBuilder::start`].
+    pub fn temporary_with(
+        configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
+    ) -> std::result::Result<Self, NodeError> {
+        let directory = TempDir::with_prefix("ringlite-").map_err(|error| NodeError::Settings {
+            what: format!("cannot create a temporary directory, so set TMPDIR to another: {error}"),
+        })?;
+        let builder = Self::builder(directory.path().join("data")).save_power(true);
+        let mut node = configure(builder).start()?;
+        node.directory = Some(directory);
+        Ok(node)
     }
 
     /// Allows the next node in the empty directory `data` to start a new cluster, like `ringlite

@@ -4,9 +4,14 @@
 //! that it returns. The closure of an asynchronous caller has a thread only while it runs, and not
 //! while it waits for a leader, the write lock or its commit.
 
+use std::future::ready;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use async_lock::SemaphoreGuard;
+use futures_lite::FutureExt as _;
 use futures_lite::future::block_on;
 use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::shard::nested_writes::Writing;
@@ -18,7 +23,7 @@ use ringlite_session::workers;
 use ringlite_sql::borrowed_connection::BorrowedConnection;
 use ringlite_sql::direct::Direct;
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{Error, Reply, Work};
+use ringlite_types::{Error, Reply, SessionOptions, Work};
 
 use crate::caller_span::CallerSpan;
 use crate::cancellation::{CancelOnDrop, Cancellation};
@@ -86,7 +91,7 @@ impl NodeSession {
                 let (connection, reply) = lent.map_err(|it| self.closures.failure(&session, it))?;
                 let speculative = write_directly(self.shard(), &connection, &settings, &mut work);
                 drop(connection);
-                return block_on(self.await_commit(speculative, block_on(reply.wait()), mode));
+                return block_on(self.await_commit(speculative, reply.wait(), mode));
             }
             // An error here comes after the whole wait for a leader.
             let begun = block_on(self.begin_write(settings, &[], mode));
@@ -122,7 +127,7 @@ impl NodeSession {
             if let Some(result) = route.settle(attempted) {
                 return result?;
             }
-            self.shard().pause(route.pause(Some(self.shard()))?).await;
+            self.pause(&mut route).await?;
         }
     }
 
@@ -148,9 +153,14 @@ impl NodeSession {
             drop((work, ran.send(result)));
         };
         // In this order, the caller is woken only once.
-        let reply = session.run_closure(id, Box::new(job)).wait().await;
+        let reply = session.run_closure(id, Box::new(job));
+        let reply = self.until_deadline(reply.wait()).await;
+        let reply = reply.ok_or(Failure::Final(Error::OutcomeUnknown))?;
         match speculative.recv_async().await {
-            Ok(speculative) => self.await_commit(speculative, reply, Mode::Async).await,
+            Ok(speculative) => {
+                self.await_commit(speculative, ready(reply), Mode::Async)
+                    .await
+            }
             Err(_) => Err((self.closures).failure(&session, reply.err().unwrap_or(Error::Stopped))),
         }
     }
@@ -160,11 +170,11 @@ impl NodeSession {
         settings: Settings,
         work: &Arc<Mutex<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>>,
     ) -> Attempted<Result<T, E>> {
-        let permit = self.forwarded_writers.acquire().await;
+        let (permit, options) = self.admit_forwarded_writer().await?;
         if self.runs_closures_locally() {
             return Err(Failure::NotExecuted);
         }
-        let transaction = self.try_begin_write(settings).await?;
+        let transaction = self.try_begin_write(settings, options).await?;
         let ran = self.on_worker(work, move |work, cancellation| {
             let session = transaction.session();
             let _writing = Writing::enter(&session.shard().readers, session.database());
@@ -175,6 +185,28 @@ impl NodeSession {
         let (result, transaction) = ran.await?.ok_or(Error::interrupted())?;
         drop(permit);
         commit_if_ok(transaction, result, Mode::Async).await
+    }
+
+    /// Waits until a closure may open a session on the leader. The wait is for the write lock, so
+    /// the options of that session have what is left of the busy timeout.
+    async fn admit_forwarded_writer(&self) -> Result<(SemaphoreGuard<'_>, SessionOptions), Error> {
+        let mut options = SessionOptions::TRANSACTION;
+        if let Some(permit) = self.forwarded_writers.try_acquire() {
+            return Ok((permit, options));
+        }
+        let (shard, began) = (&self.shard().handle, Instant::now());
+        let timeout = shard.writers.timeout.get().copied().unwrap_or_default();
+        let expires = async {
+            shard.link.sleep(timeout).await;
+            None
+        };
+        let permit = async { Some(self.forwarded_writers.acquire().await) }.or(expires);
+        let Some(permit) = permit.await else {
+            shard.writers.timeouts.fetch_add(1, Ordering::Relaxed);
+            return Err(Error::write_lock_held());
+        };
+        options.set_busy_timeout_ms(timeout.saturating_sub(began.elapsed()).as_millis());
+        Ok((permit, options))
     }
 
     /// Calls `run` with the closure, on a thread. Dropping the future cancels it.
@@ -241,7 +273,7 @@ impl NodeSession {
             if let Some(result) = route.settle(attempt.await) {
                 return result?;
             }
-            self.shard().pause(route.pause(Some(self.shard()))?).await;
+            self.pause(&mut route).await?;
         }
     }
 
@@ -334,7 +366,7 @@ impl NodeSession {
             if let Some(result) = route.settle(attempt()) {
                 return result?;
             }
-            block_on(self.shard().pause(route.pause(Some(self.shard()))?));
+            block_on(self.pause(&mut route))?;
         }
     }
 
@@ -342,10 +374,11 @@ impl NodeSession {
     async fn await_commit<T, E>(
         &self,
         speculative: Speculative<T, E>,
-        reply: Result<Reply, Error>,
+        reply: impl Future<Output = Result<Reply, Error>>,
         mode: Mode,
     ) -> Attempted<Result<T, E>> {
-        let attempted = match reply {
+        let reply = self.until_deadline(reply).await;
+        let attempted = match reply.unwrap_or(Err(Error::OutcomeUnknown)) {
             Ok(_) => Ok(()),
             // It was idle for too long. Unless it had committed, it has got that error itself.
             Err(error) if error.code() == rusqlite::ffi::SQLITE_ABORT_ROLLBACK => Ok(()),

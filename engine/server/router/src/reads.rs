@@ -129,6 +129,7 @@ impl NodeSession {
     /// Connections that read this node's copy have no attached databases, so a session with some
     /// reads on the leader at every level.
     pub(crate) fn need(&self, level: ReadLevel) -> Result<Need> {
+        self.check_deadline()?;
         let shard = self.shard();
         Ok(match level {
             ReadLevel::After(position) => {
@@ -157,7 +158,11 @@ impl NodeSession {
                 bytes_max: RESULT_BYTES_MAX,
             },
         };
-        self.run(work, mode).await.map(Reply::into_rows)
+        let reply = match mode {
+            Mode::Async => self.query_apart(sql, work).await,
+            Mode::Blocking => self.run(work, mode).await,
+        };
+        reply.map(Reply::into_rows)
     }
 
     /// Reads this node's copy on this thread, once it has caught up.

@@ -1,7 +1,9 @@
 //! A stateful session that follows the leader: on this node's shard while it leads, and otherwise
 //! on the leader's.
 
+mod deadline;
 mod exclusive;
+mod read_sessions;
 pub(crate) mod transport;
 
 use std::fmt;
@@ -12,12 +14,13 @@ use ringlite_node::shard::nested_writes::Writing;
 use ringlite_session::machine::{
     AfterLoss, Call, Carryover, ClientMachine, Failure, LEADER_TIMEOUT, WriteId,
 };
-use ringlite_session::{Calls, RemoteSession, Scope, SideSession};
+use ringlite_session::{Calls, RemoteSession, Scope, SideSession, is_read};
 use ringlite_syntax::statement_text::{first_keyword, is_single_read};
 use ringlite_syntax::tokens::is_one_of;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{Error, Reply, Result, SessionOptions, Source, Work};
 
+use self::read_sessions::ReadSessions;
 use self::transport::{LocalState, ViaNode};
 use crate::changes::WatchedDatabase;
 use crate::closure_session::ClosureSession;
@@ -36,6 +39,9 @@ pub struct NodeSession {
     pub(crate) remote: Arc<RemoteSession>,
     pub(crate) closures: Arc<ClosureSession>,
     side: Arc<SideSession<Self>>,
+    readers: Arc<ReadSessions>,
+    /// Cancels the interrupt at the deadline when it is dropped.
+    alarm: Option<flume::Sender<()>>,
     pub(crate) calls: Arc<Calls>,
     local_state: LocalState,
     /// Bound the closures of asynchronous callers that have a session on the leader.
@@ -61,6 +67,7 @@ pub struct InterruptHandle {
     remote: Weak<RemoteSession>,
     closures: Weak<ClosureSession>,
     side: Weak<SideSession<NodeSession>>,
+    readers: Weak<ReadSessions>,
     calls: Weak<Calls>,
 }
 
@@ -79,6 +86,9 @@ impl InterruptHandle {
         }
         if let Some(side) = self.side.upgrade().and_then(|side| side.current()) {
             side.interrupt_handle().interrupt();
+        }
+        if let Some(readers) = self.readers.upgrade() {
+            readers.interrupt();
         }
         if let Some(local) = self.local.upgrade() {
             local.shard.readers.interrupt(local.id);
@@ -102,17 +112,21 @@ impl NodeSession {
             AfterLoss::Autocommit
         };
         let scope = Arc::new(scope);
-        Self {
+        let mut session = Self {
             local: Arc::new(LocalSession::new(shard, scope.options)),
             remote: RemoteSession::new(Arc::<ShardClient>::clone(shard), &scope),
             closures: Arc::default(),
             side: Arc::default(),
+            readers: Arc::default(),
+            alarm: None,
             calls: Arc::new(Calls::new(settings, after_loss)),
             local_state: LocalState::default(),
             forwarded_writers: Semaphore::new(FORWARDED_WRITERS_MAX),
             current_readers: Semaphore::new(READ_CLOSURES_MAX),
             scope,
-        }
+        };
+        session.set_alarm();
+        session
     }
 
     /// The same for a handle with default PRAGMAs.
@@ -242,6 +256,7 @@ impl NodeSession {
     /// The same for a transaction that writes. It must not be within another on this thread.
     pub(crate) fn check_write(&self) -> Result<()> {
         Writing::check(&self.shard().readers, self.database())?;
+        self.check_deadline()?;
         self.check_private_state()
     }
 
@@ -290,6 +305,7 @@ impl NodeSession {
             remote: Arc::downgrade(&self.remote),
             closures: Arc::downgrade(&self.closures),
             side: Arc::downgrade(&self.side),
+            readers: Arc::downgrade(&self.readers),
             calls: Arc::downgrade(&self.calls),
         }
     }
@@ -322,7 +338,9 @@ impl NodeSession {
             return Err(nested);
         }
         let call = Call::new(&work, mode == Mode::Async);
-        self.run_call(&work, call, mode).await
+        self.readers
+            .in_own_session(&work, self.run_call(&work, call, mode))
+            .await
     }
 
     pub(crate) async fn run_call(&self, work: &Work, call: Call, mode: Mode) -> Result<Reply> {
@@ -330,7 +348,13 @@ impl NodeSession {
             session: self,
             mode,
         };
-        let reply = self.calls.run(&mut transport, work, call).await;
+        self.check_deadline()?;
+        let reply = self.calls.run(&mut transport, work, call);
+        let reply = match self.until_deadline(reply).await {
+            Some(reply) => reply,
+            None if is_read(work) => Err(Error::interrupted()),
+            None => Err(Error::OutcomeUnknown),
+        };
         reply.map_err(|error| self.shard().name_leader(error))
     }
 }

@@ -65,45 +65,34 @@ impl NodeSession {
     ) -> Result<Transaction> {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            let attempted = self.try_begin(BEGIN_WRITE, settings, others, mode).await;
+            let session = self.derive(SessionOptions::TRANSACTION, settings, others);
+            let attempted = Transaction::begin(session, BEGIN_WRITE, mode).await;
             if let Some(begun) = route.settle(attempted) {
                 return begun;
             }
-            self.shard().pause(route.pause(Some(self.shard()))?).await;
+            self.pause(&mut route).await?;
         }
     }
 
     /// One attempt to start the transaction of an asynchronous closure.
-    pub(crate) async fn try_begin_write(&self, settings: Settings) -> Attempted<Transaction> {
-        (self.try_begin(BEGIN_WRITE, settings, &[], Mode::Async)).await
+    pub(crate) async fn try_begin_write(
+        &self,
+        settings: Settings,
+        options: SessionOptions,
+    ) -> Attempted<Transaction> {
+        Transaction::begin(
+            self.derive(options, settings, &[]),
+            BEGIN_WRITE,
+            Mode::Async,
+        )
+        .await
     }
 
     /// One attempt to start a read-only transaction on the leader.
     pub(crate) async fn try_begin_read(&self, mode: Mode) -> Attempted<Transaction> {
         let settings = self.calls.settings().for_reads();
-        self.try_begin(BEGIN_READ, settings, &[], mode).await
-    }
-
-    async fn try_begin(
-        &self,
-        sql: &str,
-        settings: Settings,
-        others: &[&str],
-        mode: Mode,
-    ) -> Attempted<Transaction> {
-        let transaction = Transaction {
-            borrowed: Mutex::default(),
-            session: self.derive(SessionOptions::TRANSACTION, settings, others),
-            is_lost: AtomicBool::new(false),
-        };
-        match transaction.start(sql, mode).await {
-            Ok(()) => Ok(transaction),
-            // Neither text can commit anything, whatever has become of it.
-            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened | Error::OutcomeUnknown) => {
-                Err(Failure::NotExecuted)
-            }
-            Err(error) => Err(Failure::Final(error)),
-        }
+        let session = self.derive(SessionOptions::TRANSACTION, settings, &[]);
+        Transaction::begin(session, BEGIN_READ, mode).await
     }
 
     /// Completes the route of a COMMIT, whose first attempt had this outcome. If that is unknown,
@@ -121,11 +110,30 @@ impl NodeSession {
         let session = Self::new(self.shard(), scope, Settings::NONE);
         let commit = execute("COMMIT");
         let call = Call::new(&commit, false).with_retry(route.retry);
-        session.run_call(&commit, call, mode).await.map(drop)
+        let looked_up = self
+            .until_deadline(session.run_call(&commit, call, mode))
+            .await;
+        looked_up.unwrap_or(Err(Error::OutcomeUnknown)).map(drop)
     }
 }
 
 impl Transaction {
+    async fn begin(session: NodeSession, sql: &str, mode: Mode) -> Attempted<Self> {
+        let transaction = Self {
+            borrowed: Mutex::default(),
+            session,
+            is_lost: AtomicBool::new(false),
+        };
+        match transaction.start(sql, mode).await {
+            Ok(()) => Ok(transaction),
+            // Neither text can commit anything, whatever has become of it.
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened | Error::OutcomeUnknown) => {
+                Err(Failure::NotExecuted)
+            }
+            Err(error) => Err(Failure::Final(error)),
+        }
+    }
+
     async fn start(&self, sql: &str, mode: Mode) -> Result<()> {
         let (session, begin) = (&self.session, execute(sql));
         // The caller waits for a leader, because it may then run the transaction in another way.
@@ -160,6 +168,7 @@ impl Transaction {
     /// # Errors
     /// SQLite's, and [`Error::NotLeader`] if a leader change has rolled the transaction back.
     pub async fn run(&self, work: Work, mode: Mode) -> Result<Reply> {
+        self.session.check_deadline()?;
         let reply = match self.run_on_this_thread(&work, || None, mode) {
             Shortcut::Taken(reply) => reply,
             Shortcut::Unavailable => self.session.run(work, mode).await,
@@ -176,6 +185,7 @@ impl Transaction {
     /// Those of [`NodeSession::run`].
     pub async fn commit(self, mode: Mode) -> Result<()> {
         let (session, commit) = (&self.session, execute("COMMIT"));
+        session.check_deadline()?;
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::Automatic);
         let attempted = match self.run_on_this_thread(&commit, || route.tag(session.shard()), mode)
         {
@@ -193,6 +203,10 @@ impl Transaction {
     /// # Errors
     /// Those of [`Transaction::run`].
     pub async fn rollback(self, mode: Mode) -> Result<()> {
+        if self.session.check_deadline().is_err() {
+            // Its session runs nothing more, and ends here.
+            return Ok(());
+        }
         match self.run(execute("ROLLBACK"), mode).await {
             Err(error) if error.code() == rusqlite::ffi::SQLITE_ABORT_ROLLBACK => Ok(()),
             reply => reply.map(drop),

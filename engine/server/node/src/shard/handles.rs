@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use ringlite_entries::ClusterSettings;
 use ringlite_log::branch::Branch;
@@ -40,8 +41,8 @@ pub struct ShardHandle {
     pub positions: Arc<Positions>,
     /// For the metrics.
     pub follower_reads: Arc<FollowerReadCounts>,
-    /// For the metrics too.
-    pub writers: Arc<WriterCounts>,
+    /// Those who wait for a write lock.
+    pub writers: Arc<Writers>,
     /// Those who wait for changes of the shard's databases.
     pub watchers: Arc<Watchers>,
     /// Whether the disk has no space for the log.
@@ -61,11 +62,13 @@ pub struct FollowerReadCounts {
 
 /// The requests that wait for the write locks of a shard.
 #[derive(Default)]
-pub struct WriterCounts {
+pub struct Writers {
     /// Their number at the last tick.
     pub waiting: AtomicU64,
     /// How many have timed out.
     pub timeouts: AtomicU64,
+    /// The node's busy timeout.
+    pub timeout: OnceLock<Duration>,
 }
 
 impl ShardHandle {

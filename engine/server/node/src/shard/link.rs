@@ -20,11 +20,19 @@ use ringlite_runtime::executor::{self, Receiver, Sender};
 use super::leadership::Leadership;
 use super::positions::Positions;
 
+const ALARM_REPEATS: [Duration; 3] = [
+    Duration::from_millis(10),
+    Duration::from_millis(50),
+    Duration::from_millis(200),
+];
+
 /// Work for the event loop.
 enum Job {
     Connect(Arc<Connection>),
     /// Drops the sender after this time.
     Sleep(Duration, flume::Sender<()>),
+    /// Calls the function at this time and a few times after it, as long as the sender lives.
+    Alarm(Instant, Box<dyn Fn() + Send>, flume::Receiver<()>),
 }
 
 /// The link of one shard to its current leader.
@@ -85,12 +93,23 @@ impl LeaderLink {
     /// Waits for `time`, or until leadership changes. It needs no thread or runtime of the caller.
     pub async fn pause(&self, time: Duration) {
         let changed = self.leadership.next_change();
+        changed.or(self.sleep(time)).await;
+    }
+
+    /// Waits for `time`, or until the shard has stopped.
+    pub async fn sleep(&self, time: Duration) {
         let (timer, expired) = flume::bounded(0);
         if self.jobs.send(Job::Sleep(time, timer)).is_ok() {
-            changed
-                .or(async { expired.recv_async().await.unwrap_or(()) })
-                .await;
+            _ = expired.recv_async().await;
         }
+    }
+
+    /// Calls `ring` on the event loop at `time`, and again a few times for requests that were on
+    /// their way. Dropping the result cancels that.
+    pub fn set_alarm(&self, time: Instant, ring: impl Fn() + Send + 'static) -> flume::Sender<()> {
+        let (owner, is_owned) = flume::bounded(0);
+        drop(self.jobs.send(Job::Alarm(time, Box::new(ring), is_owned)));
+        owner
     }
 
     /// Spawns the task that connects links and runs timers, on the shard's event loop.
@@ -157,6 +176,16 @@ fn spawn_job(job: Job, dialer: Dialer, is_running: flume::Receiver<()>) {
         match &job {
             Job::Connect(connection) => Box::pin(connection.run(&dialer)).await,
             Job::Sleep(time, _timer) => executor::sleep(*time).await,
+            Job::Alarm(time, ring, is_owned) => {
+                let rings = async {
+                    let first = time.saturating_duration_since(Instant::now());
+                    for pause in [first].into_iter().chain(ALARM_REPEATS) {
+                        executor::sleep(pause).await;
+                        ring();
+                    }
+                };
+                rings.or(async { _ = is_owned.recv_async().await }).await;
+            }
         }
     };
     executor::spawn(run).detach();

@@ -179,7 +179,12 @@ impl OtherShards {
         }
         let cluster = directory.identity().cluster.unwrap_or(0);
         let handles = (0..).zip(all).map(|(shard, commands)| {
-            ShardHandle::new(commands, Arc::new(setup.readers()), cluster, shard)
+            let handle = ShardHandle::new(commands, Arc::new(setup.readers()), cluster, shard);
+            handle
+                .writers
+                .timeout
+                .get_or_init(|| setup.settings.write_wait);
+            handle
         });
         setup.shards.set(handles.collect());
         setup.shards.set_cluster(cluster, directory.branch());

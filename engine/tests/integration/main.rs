@@ -28,6 +28,7 @@ mod snapshot;
 mod statements;
 mod transport;
 mod typed_errors;
+mod undelivered_batons;
 mod wire_client;
 mod wire_properties;
 mod wire_vectors;

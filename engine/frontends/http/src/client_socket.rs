@@ -37,6 +37,8 @@ const UNCHARGED_HEAD_BYTES_MAX: usize = 2 << 10;
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
 /// How often a closing connection checks whether its last response has arrived.
 const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a finished response waits for the client's reaction to a probe.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A client's connection. hyper reads and writes it through a shared reference.
 pub(super) struct ClientSocket(RefCell<State>);
@@ -203,6 +205,36 @@ impl ClientSocket {
                 }
             }
         }
+    }
+
+    /// Whether the client has closed the connection, before a response that is ready to be sent.
+    /// If the connection may be only half-closed, this waits for the reaction to a probe.
+    pub(super) async fn has_client_left(&self) -> bool {
+        let is_reset = |events: PollFlags| events.intersects(PollFlags::ERR | PollFlags::HUP);
+        let events = self.0.borrow().events();
+        if is_reset(events) || !events.contains(PollFlags::RDHUP) {
+            return is_reset(events);
+        }
+        let probe = poll_once(poll_fn(|context| self.0.borrow_mut().probe(context)));
+        if let Some(Err(_)) = probe.await {
+            return true;
+        }
+        let (started, mut timer) = (Instant::now(), executor::sleep(DELIVERY_CHECK_INTERVAL));
+        // It checks in each poll, because `client_gone` would otherwise cancel the request first.
+        poll_fn(|context| {
+            let state = self.0.borrow();
+            while !is_reset(state.events()) {
+                ready!(Pin::new(&mut timer).poll(context));
+                let unacknowledged = executor::unacknowledged_bytes(state.io.stream().as_fd());
+                let is_received = state.is_flushed && !unacknowledged.is_ok_and(|bytes| bytes > 0);
+                if is_received || started.elapsed() >= PROBE_TIME_MAX {
+                    return Poll::Ready(false);
+                }
+                timer = executor::sleep(DELIVERY_CHECK_INTERVAL);
+            }
+            Poll::Ready(true)
+        })
+        .await
     }
 
     /// Closes the connection. Input that arrives afterwards causes a reset, which may destroy the

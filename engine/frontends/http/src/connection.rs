@@ -246,7 +246,16 @@ impl Connection<'_> {
                     let reason = "the only supported Content-Encoding is gzip";
                     plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason)
                 }
-                Ok(ref context) => routes::serve(http, context, request, body).await,
+                Ok(ref context) => {
+                    let mut response = routes::serve(http, context, request, body).await;
+                    if let Some(baton) = hrana::take_baton(&mut response) {
+                        let has_left = self.socket.has_client_left().await;
+                        let (node, parts) = ((http, context), &request.parts);
+                        hrana::end_stream_if_undelivered(node, parts, &baton, has_left, response)
+                    } else {
+                        response
+                    }
+                }
                 Err(rejection) => rejection,
             },
         };

@@ -15,6 +15,7 @@ mod request;
 mod script;
 mod stateless;
 mod streams;
+mod undelivered;
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -39,6 +40,7 @@ use self::execution::Execution;
 use self::request::{Parsed, Request, Sql};
 use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
+pub(super) use self::undelivered::{end_stream_if_undelivered, take_baton};
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{Attempt, Attempts, CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};
@@ -268,11 +270,13 @@ impl Call<'_> {
         let execution = Execution::new(self.http, self.context, &mut lease.stream, *bytes);
         let (answers, results) = execution.run_all(requests).await?;
         let (baton, memory) = (lease.end(closes), (Arc::clone(memory), results));
-        Ok(if self.is_cursor {
+        let mut response = if self.is_cursor {
             output::cursor(baton, answers, memory)
         } else {
             output::pipeline(baton, answers, memory)
-        })
+        };
+        undelivered::mark(&mut response, baton);
+        Ok(response)
     }
 }
 

@@ -14,6 +14,7 @@ mod embedded_cluster;
 mod follower_reads;
 mod forced_recovery;
 mod forwarding;
+mod frozen_follower;
 mod functions;
 mod layers;
 mod migrations;

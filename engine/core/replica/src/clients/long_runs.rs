@@ -184,6 +184,17 @@ impl Clients {
         self.queues.holders().map(|(_, id)| id)
     }
 
+    /// Those of them for which other writers or a checkpoint wait.
+    pub(crate) fn awaited_lock_holders(
+        &self,
+        context: &Context,
+        admission: &Admission<'_>,
+    ) -> impl Iterator<Item = SessionId> {
+        let holders = self.queues.holders();
+        let awaited = holders.filter(|(at, _)| self.is_waited_for(context, admission, &[*at]));
+        awaited.map(|(_, id)| id)
+    }
+
     /// Cancels a session's transaction for an operator. Returns false if it holds no write lock.
     pub(crate) fn stop_holder(&mut self, context: &mut Context, id: SessionId) -> bool {
         let is_holder = self.lock_holders().any(|holder| holder == id);

@@ -138,6 +138,13 @@ impl Context {
         peer.is_some_and(|peer| peer.silent_ticks >= self.config.raft.election_timeout_ticks_min)
     }
 
+    /// How many more ticks of silence make a member [silent](Self::is_silent).
+    pub(crate) fn ticks_until_silent(&self, id: NodeId) -> u32 {
+        let peer = self.raft.peers().find(|peer| peer.id == id);
+        let timeout = self.config.raft.election_timeout_ticks_min;
+        timeout.saturating_sub(peer.map_or(0, |peer| peer.silent_ticks))
+    }
+
     /// Whether the other voters can do without this one: a quorum of them is reachable.
     pub(crate) fn can_spare(&self, voter: NodeId) -> bool {
         let own = self.raft.id();

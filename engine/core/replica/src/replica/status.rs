@@ -244,6 +244,18 @@ impl Replica {
         self.clients.lock_holders().collect()
     }
 
+    /// Those of them for which other writers or a checkpoint wait.
+    pub fn awaited_lock_holders(&self) -> BTreeSet<SessionId> {
+        let admission = self.admission();
+        (self.clients.awaited_lock_holders(&self.context, &admission)).collect()
+    }
+
+    /// In how many ticks a member will have been silent for an election timeout, unless it sends a
+    /// message. Only a leader counts silence.
+    pub fn ticks_until_silent(&self, member: NodeId) -> u32 {
+        self.context.ticks_until_silent(member)
+    }
+
     /// Whether a request that is about to run has waited for the write lock.
     pub fn has_waited_for_lock(&self, request: RequestId) -> bool {
         self.clients.has_waited_for_lock(request)

@@ -1,6 +1,7 @@
 //! The leader's end of a follower's or a client's link; see [`ringlite_protocol::link`].
 
 mod session;
+mod silence;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -9,6 +10,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_lite::FutureExt as _;
 use ringlite_protocol::Principal;
 use ringlite_protocol::link::messages::{Header, HttpResponse, Kind};
 use ringlite_protocol::link::{CALLS_MAX, Call, Link, Side};
@@ -121,20 +123,29 @@ pub(super) async fn serve(
     if links.is_draining() {
         link.drain();
     }
-    let mut sessions = HashMap::new();
+    let sessions = RefCell::new(HashMap::new());
+    let admission = &follower.gateway.handoff.admission;
     let accept = |call: Call| match call.peek(Header::decode).flatten() {
         // Sessions that are not open do not count as clients, and last only for some calls.
-        Some(_) if sessions.len() > follower.gateway.handoff.admission.clients() + CALLS_MAX => {
-            link.close();
-        }
+        Some(_) if sessions.borrow().len() > admission.clients() + CALLS_MAX => link.close(),
         Some(header) if follower.may_send(header.kind) => {
-            if dispatch((&follower, stream), &mut sessions, header, call).is_err() {
+            if dispatch(
+                (&follower, stream),
+                &mut sessions.borrow_mut(),
+                header,
+                call,
+            )
+            .is_err()
+            {
                 link.close();
             }
         }
         _ => link.close(),
     };
-    let ended = transport::exchange(&link, stream, unread, accept).await;
+    let exchange = transport::exchange(&link, stream, unread, accept);
+    let ended = exchange
+        .or(silence::end_sessions(&follower, &sessions))
+        .await;
     link.close();
     links.open.borrow_mut().remove(&key);
     ended

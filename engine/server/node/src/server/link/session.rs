@@ -108,6 +108,10 @@ impl SessionQueue {
         Self { items, session }
     }
 
+    pub(super) fn id(&self) -> SessionId {
+        self.session.id
+    }
+
     /// A client has one request at a time. What it queues behind that counts against the memory
     /// budget, with the most that a call can buffer.
     fn push(&self, item: Item) -> std::result::Result<(), Exhausted> {

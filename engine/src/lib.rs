@@ -81,6 +81,8 @@ pub mod client {
 
 /// The rqlite-compatible HTTP API, with metrics and health checks.
 pub mod http {
+    pub use ringlite_http::NotReady;
+
     /// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per
     /// node.
     ///
@@ -96,6 +98,21 @@ pub mod http {
     pub fn serve(node: &crate::Node) -> std::io::Result<()> {
         let (node, router) = node.internals();
         ringlite_http::serve(node, router)
+    }
+
+    /// The node's metrics in Prometheus's text format, for a route of the application. It needs no
+    /// [`serve`], and works with any async runtime. The metrics name all databases.
+    pub async fn metrics(node: &crate::Node) -> String {
+        ringlite_http::metrics(node.internals().0.handle()).await
+    }
+
+    /// The check of `/readyz`, for a route of the application. It needs no [`serve`], and works
+    /// with any async runtime.
+    ///
+    /// # Errors
+    /// The node does not serve requests, neither locally nor by forwarding them.
+    pub async fn readiness(node: &crate::Node) -> Result<(), NotReady> {
+        ringlite_http::readiness(node.internals().0.handle()).await
     }
 }
 

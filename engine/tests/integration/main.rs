@@ -18,6 +18,7 @@ mod frozen_follower;
 mod functions;
 mod layers;
 mod migrations;
+mod monitoring;
 mod moving;
 mod pipelining;
 mod procedures;

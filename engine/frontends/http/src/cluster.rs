@@ -187,7 +187,7 @@ fn store(http: &Http, status: Option<&ShardStatus>) -> Value {
             "last_log_index": status.map(|status| status.last_index),
             "voter": own.is_some_and(MemberStatus::is_voter),
         },
-        "ready": status.is_some_and(|status| readiness::is_ready(http, status)),
+        "ready": readiness::check(&http.node, status).is_ok(),
         "sqlite3": {"version": rusqlite::version(), "fk_constraints": foreign_keys},
     })
 }

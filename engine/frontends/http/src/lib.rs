@@ -104,6 +104,7 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use placement::{Arrival, Executor, Executors};
 use queues::Queues;
+pub use readiness::NotReady;
 use relay::ConnectionPool;
 use ringlite_node::server::logins::{Logins, Passwords};
 use ringlite_node::shard::Shard;
@@ -111,7 +112,7 @@ use ringlite_node::startup::NodeHandle;
 use ringlite_node::startup::RunningNode;
 use ringlite_router::{BatchAdmission, BatchRunner, Router};
 use ringlite_runtime::executor::{self, Spin};
-use ringlite_types::BusyReason;
+use ringlite_types::{Account, BusyReason};
 use shard_service::ShardService;
 use shutdown::Shutdown;
 use slots::Slots;
@@ -242,6 +243,19 @@ pub fn serve(node: &RunningNode, router: &Arc<Router>) -> std::io::Result<()> {
         Rc::new(ShardService::new(Arc::clone(&for_shards)))
     }));
     Ok(())
+}
+
+/// The node's metrics in Prometheus's text format. It needs no [`serve`], and runs on any executor.
+pub async fn metrics(node: &NodeHandle) -> String {
+    metrics::of_node(node, Account::NODE).await.to_text()
+}
+
+/// The check of `/readyz`. It needs no [`serve`], and runs on any executor.
+///
+/// # Errors
+/// The node does not serve requests.
+pub async fn readiness(node: &NodeHandle) -> Result<(), NotReady> {
+    readiness::check(node, node.shard_status(0).await.as_ref())
 }
 
 /// Fuzz entry point for all parsers of requests.

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
+use ringlite_node::startup::NodeHandle;
 use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{BackupStatus, ShardStatus, WebhookStatus};
 use ringlite_replica::deltas::DeltaCounts;
-use ringlite_runtime::executor;
 use ringlite_types::Account;
 use ringlite_types::statistics::Stage;
 use ringlite_users::Permissions;
@@ -18,9 +18,21 @@ use super::exposition::{Kind, Metrics};
 /// A per-shard metric: its name, type, help text and getter.
 type ShardMetric = (&'static str, Kind, &'static str, fn(&ShardStatus) -> f64);
 
+/// The metrics of the node, and those of its HTTP server.
 pub(super) async fn read(http: &Http, account: Account) -> Metrics {
+    let mut metrics = of_node(&http.node, account).await;
+    let help = "HTTP responses by status code.";
+    let responses = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
+    for (status, count) in http.shared.status_counts.totals() {
+        responses.put(&[("status", &status.to_string())], count as f64);
+    }
+    metrics
+}
+
+/// The metrics that need no HTTP server. It runs on any executor.
+pub(super) async fn of_node(node: &NodeHandle, account: Account) -> Metrics {
     let mut metrics = Metrics::default();
-    let measured = http.node.measurements().await;
+    let measured = node.measurements().await;
     put_shards(&mut metrics, &measured.shards);
     put_members(&mut metrics, measured.shards.first());
     put_stages(&mut metrics, &measured.shards);
@@ -32,19 +44,19 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
         stalls.put(&[("shard", &shard_label(shard))], ms as f64 / 1e3);
     }
     put_deltas(&mut metrics, &measured.deltas);
-    put_follower_reads(&mut metrics, http.node.shards.all().unwrap_or_default());
-    put_databases(&mut metrics, http, account, &measured.databases);
-    if let Some(backup) = http.node.shards.backup(account) {
+    put_follower_reads(&mut metrics, node.shards.all().unwrap_or_default());
+    put_databases(&mut metrics, node, account, &measured.databases);
+    if let Some(backup) = node.shards.backup(account) {
         put_backup(&mut metrics, &backup);
     }
-    if let Some(webhook) = http.node.shards.webhook(account) {
+    if let Some(webhook) = node.shards.webhook(account) {
         put_webhook(&mut metrics, &webhook);
     }
     let help = "Number of problems that need attention; the node's status describes them.";
-    let warnings = http.node.shards.warnings().len() as f64;
+    let warnings = node.shards.warnings().len() as f64;
     metrics.one("ringlite_warnings", Kind::Gauge, help, warnings);
-    put_process(&mut metrics, http).await;
-    put_security(&mut metrics, http).await;
+    put_process(&mut metrics, node).await;
+    put_security(&mut metrics, node).await;
     metrics
 }
 
@@ -116,14 +128,18 @@ fn put_webhook(metrics: &mut Metrics, webhook: &WebhookStatus) {
 }
 
 /// Databases in which the account has no permission are added up, without their names.
-fn put_databases(metrics: &mut Metrics, http: &Http, account: Account, all: &[DatabaseEntry]) {
+fn put_databases(
+    metrics: &mut Metrics,
+    node: &NodeHandle,
+    account: Account,
+    all: &[DatabaseEntry],
+) {
     let help = "The size of a database; (hidden) is the sum of those that the user may not see.";
     let sizes = metrics.begin("ringlite_database_bytes", Kind::Gauge, help);
     let mut hidden_bytes = None;
     for database in all {
         let bytes = (database.page_size * database.page_count) as f64;
-        match http
-            .node
+        match node
             .shards
             .users()
             .permissions(account, Some(&database.name))
@@ -288,9 +304,10 @@ fn put_slow_commits(metrics: &mut Metrics, shards: &[ShardStatus]) {
     }
 }
 
-async fn put_process(metrics: &mut Metrics, http: &Http) {
-    let data = http.node.data.clone();
-    let (disk, memory) = executor::unblock(move || (ringlite_log::disk_use(&data), memory())).await;
+async fn put_process(metrics: &mut Metrics, node: &NodeHandle) {
+    let data = node.data.clone();
+    let measure = move || (ringlite_log::disk_use(&data), memory());
+    let (disk, memory) = node.cores.unblock(measure).await;
     let help = "Disk space used by the Raft log.";
     metrics.one(
         "ringlite_log_bytes",
@@ -309,13 +326,8 @@ async fn put_process(metrics: &mut Metrics, http: &Http) {
         consumers.put(&[("consumer", consumer.name())], consumer.bytes() as f64);
     }
     let help = "Client connections, over the dqlite protocol and HTTP.";
-    let clients = http.node.admission.clients() as f64;
+    let clients = node.admission.clients() as f64;
     metrics.one("ringlite_clients", Kind::Gauge, help, clients);
-    let help = "HTTP responses by status code.";
-    let responses = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
-    for (status, count) in http.shared.status_counts.totals() {
-        responses.put(&[("status", &status.to_string())], count as f64);
-    }
 }
 
 /// Resident memory in bytes.
@@ -327,8 +339,8 @@ fn memory() -> u64 {
 }
 
 /// Authentication and certificate expiry.
-async fn put_security(metrics: &mut Metrics, http: &Http) {
-    let users = http.node.shards.users();
+async fn put_security(metrics: &mut Metrics, node: &NodeHandle) {
+    let users = node.shards.users();
     let help = "Whether the cluster requires authentication.";
     let has_users = number(users.has_any());
     metrics.one("ringlite_has_users", Kind::Gauge, help, has_users);
@@ -338,8 +350,8 @@ async fn put_security(metrics: &mut Metrics, http: &Http) {
     let help = "When the certificate of the node expires, in seconds since 1970.";
     let name = "ringlite_certificate_expiry_timestamp_seconds";
     let expires = metrics.begin(name, Kind::Gauge, help);
-    if let Some(tls) = http.node.transport.tls().cloned() {
-        let ends = executor::unblock(move || tls.ends()).await;
+    if let Some(tls) = node.transport.tls().cloned() {
+        let ends = node.cores.unblock(move || tls.ends()).await;
         let ends = ends.and_then(|ends| ends.duration_since(UNIX_EPOCH).ok());
         expires.put(&[], ends.unwrap_or_default().as_secs() as f64);
     }

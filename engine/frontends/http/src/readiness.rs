@@ -1,8 +1,10 @@
 //! `GET /readyz`: whether the node knows a leader and, with `sync`, has the leader's data.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
+use ringlite_node::startup::NodeHandle;
 use ringlite_protocol::status::{MemberRole, ShardStatus};
 use ringlite_replica::Impairment;
 use ringlite_runtime::executor;
@@ -19,6 +21,33 @@ const SYNC_TIME: Duration = Duration::from_millis(500);
 /// A member counts as reachable if the leader has received a message from it within this time.
 const SILENT_MS_MAX: u64 = 1_000;
 const LACKS_FILE: &str = "[+]store not ready: see the node's status";
+
+/// Why a node does not serve requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NotReady {
+    /// It has not joined its cluster yet, or has stopped.
+    NotRunning,
+    /// It knows no leader, or has not caught up with the cluster's users yet.
+    NoLeader,
+    /// Its disk hangs.
+    HangingDisk,
+    /// Its cluster was recovered without it.
+    Superseded,
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::NotRunning => "the node has not joined its cluster yet, or has stopped",
+            Self::NoLeader => "the node knows no leader: check that it can reach a quorum",
+            Self::HangingDisk => "the node's disk hangs",
+            Self::Superseded => "the cluster was recovered without this node: see its status",
+        })
+    }
+}
+
+impl std::error::Error for NotReady {}
 
 pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     let not_ready = |text: &str| {
@@ -38,22 +67,19 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
         (true, false) => return plain(StatusCode::OK, "[+]node ok"),
         (false, _) => {}
     }
-    let Some(status) = http.node.shard_status(0).await else {
-        return not_ready("[+]store not ready");
-    };
-    if http.node.shards.is_superseded() {
-        return not_ready("[+]leader was replaced: see the node's status");
-    }
-    if is_impaired(http, &status, Impairment::HangingDisk) {
-        return not_ready("[+]store not ready: its disk hangs");
-    }
-    let has = |impairment| is_impaired(http, &status, impairment);
+    let status = http.node.shard_status(0).await;
+    let has =
+        |impairment| (status.as_ref()).is_some_and(|it| is_impaired(&http.node, it, impairment));
     let lacks_file = || syncs && (has(Impairment::MissingFile) || has(Impairment::WrongFile));
-    if lacks_file() {
-        return not_ready(LACKS_FILE);
-    }
-    if !is_ready(http, &status) {
-        return not_ready("[+]leader does not exist");
+    match check(&http.node, status.as_ref()) {
+        Err(NotReady::NotRunning) => return not_ready("[+]store not ready"),
+        Err(NotReady::Superseded) => {
+            return not_ready("[+]leader was replaced: see the node's status");
+        }
+        Err(NotReady::HangingDisk) => return not_ready("[+]store not ready: its disk hangs"),
+        _ if lacks_file() => return not_ready(LACKS_FILE),
+        Err(NotReady::NoLeader) => return not_ready("[+]leader does not exist"),
+        Ok(()) => {}
     }
     if syncs && let Err(reason) = sync(http, parameters).await {
         return not_ready(&format!("[+]leader ok\n[+]store ok\n[+]sync {reason}"));
@@ -69,18 +95,23 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     )
 }
 
-/// Whether the node serves requests, locally or by forwarding them.
-pub(super) fn is_ready(http: &Http, first_shard: &ShardStatus) -> bool {
-    let shards = &http.node.shards;
-    first_shard.leader.is_some()
-        && !shards.users().is_starting()
-        && !shards.is_superseded()
-        && !is_impaired(http, first_shard, Impairment::HangingDisk)
+/// Checks that the node serves requests, locally or by forwarding them.
+pub(super) fn check(node: &NodeHandle, first_shard: Option<&ShardStatus>) -> Result<(), NotReady> {
+    let status = first_shard.ok_or(NotReady::NotRunning)?;
+    if node.shards.is_superseded() {
+        Err(NotReady::Superseded)
+    } else if is_impaired(node, status, Impairment::HangingDisk) {
+        Err(NotReady::HangingDisk)
+    } else if status.leader.is_none() || node.shards.users().is_starting() {
+        Err(NotReady::NoLeader)
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether any shard of this node has this impairment.
-fn is_impaired(http: &Http, own: &ShardStatus, impairment: Impairment) -> bool {
-    let mut shards = http.node.shards.all().unwrap_or_default().iter();
+fn is_impaired(node: &NodeHandle, own: &ShardStatus, impairment: Impairment) -> bool {
+    let mut shards = node.shards.all().unwrap_or_default().iter();
     shards.any(|shard| shard.impairment_of(NodeId(own.id)) == Some(impairment))
 }
 

@@ -184,6 +184,8 @@ impl Sql {
     pub fn set_writable(&mut self, writable: bool) {
         self.environment.end_leader_period();
         self.writable = writable;
+        // A follower has no sessions that would use them.
+        self.recent_pools.clear();
         for database in self.databases.values() {
             database.set_writable(writable);
         }
@@ -347,6 +349,7 @@ impl Sql {
     pub fn remove_database(&mut self, id: DatabaseId) -> Result<Option<Database>, VfsError> {
         self.close_spares(id, usize::MAX);
         self.pools.remove(&id);
+        self.recent_pools.remove(id);
         self.discard_staged(id);
         let removed = self.databases.remove(&id);
         if let Some(database) = &removed {

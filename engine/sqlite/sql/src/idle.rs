@@ -3,14 +3,15 @@
 //!
 //! Spare connections are closed. One that a session cannot do without only drops its caches.
 
-use std::sync::Weak;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ringlite_types::{DatabaseId, SessionId};
 
 use crate::Sql;
 use crate::memory::{Charge, Consumer, Pressure};
-use crate::session::IdleSession;
+use crate::session::{IdleSession, Pool};
 
 /// How long a connection keeps its memory after its last use, by how short memory is. Closing a
 /// busy one would only cost time, since its next request opens it again.
@@ -33,6 +34,41 @@ const REST_INTERVAL: Duration = Duration::from_millis(200);
 const DATABASE_BYTES: usize = 4 << 10;
 /// The memory of a session outside SQLite.
 const SESSION_BYTES: usize = 2 << 10;
+
+/// Keeps the pools in which sessions were last opened, the newest first. A transaction often has a
+/// session of its own, and would otherwise open a connection and read the schema.
+#[derive(Default)]
+pub(crate) struct RecentPools(VecDeque<Arc<Pool>>);
+
+impl RecentPools {
+    pub(crate) fn add(&mut self, pool: &Arc<Pool>) {
+        self.remove(pool.database().id);
+        self.0.push_front(Arc::clone(pool));
+        self.0.truncate(AWAKE_MANY);
+    }
+
+    pub(crate) fn remove(&mut self, database: DatabaseId) {
+        self.0.retain(|pool| pool.database().id != database);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    /// Closes the connections of pools without sessions that have been unused for `idle_time`. The
+    /// [newest](AWAKE_KEPT) pools keep one.
+    pub(crate) fn trim(&self, idle_time: Duration) {
+        let pools = self.0.iter().enumerate();
+        for (rank, pool) in pools.filter(|(_, pool)| Arc::strong_count(pool) == 1) {
+            let since = pool.spares_since();
+            let idle = since.iter().filter(|it| it.elapsed() >= idle_time).count();
+            let count = idle.min(since.len().saturating_sub(usize::from(rank < AWAKE_KEPT)));
+            if count > 0 {
+                pool.remove_spares(count.min(RELEASES_MAX));
+            }
+        }
+    }
+}
 
 /// The state of the searches for idle databases.
 #[derive(Default)]
@@ -77,6 +113,7 @@ impl Sql {
 
     /// Frees the memory of databases that are not in use. Call it on each tick.
     pub fn rest_idle_databases(&mut self) {
+        self.recent_pools.trim(LONG_IDLE_TIME);
         if self.vfs.awake_databases() <= AWAKE_KEPT || Some(Instant::now()) < self.resting.next_at {
             return;
         }

@@ -141,8 +141,9 @@ pub struct Sql {
     restores: HashMap<RestoreId, RestoreFile>,
     /// `None` while the session runs, on any thread.
     sessions: HashMap<SessionId, Option<IdleSession>>,
-    /// The connections of the databases that have sessions.
+    /// The connections of the databases that have sessions, or are among the recent ones.
     pools: HashMap<DatabaseId, Weak<Pool>>,
+    recent_pools: idle::RecentPools,
     resting: idle::Resting,
     charges: idle::Charges,
     /// Sessions then run only on workers.
@@ -190,6 +191,7 @@ impl Sql {
             databases: HashMap::new(),
             sessions: HashMap::new(),
             pools: HashMap::new(),
+            recent_pools: idle::RecentPools::default(),
             resting: idle::Resting::default(),
             charges: idle::Charges::new(),
             has_extensions,
@@ -282,6 +284,7 @@ impl Sql {
     pub fn set_limits(&mut self, limits: RunLimits) {
         if limits.check_steps != self.limits.check_steps {
             self.pools.clear();
+            self.recent_pools.clear();
         }
         self.limits = limits;
     }
@@ -421,14 +424,16 @@ impl Sql {
     ) -> Result<Reply, Error> {
         self.make_room();
         let access = Access::of(&self.users, options.account);
+        let pool = self.pool(database)?;
+        self.recent_pools.add(&pool);
         // A database that cannot be opened fails here, and not in the first statement.
-        let connected = Session::new(self.pool(database)?, options, access).connect();
+        let connected = Session::new(pool, options, access).connect();
         let connected = connected.map_err(|(_, error)| error)?;
         self.sessions.insert(id, Some(connected.release()));
         Ok(Reply::Opened)
     }
 
-    /// The pool of a database. It lasts as long as it has sessions.
+    /// The pool of a database. It lasts as long as it has sessions, or is among the recent ones.
     fn pool(&mut self, id: DatabaseId) -> Result<Arc<Pool>, Error> {
         if let Some(pool) = self.pools.get(&id).and_then(Weak::upgrade) {
             return Ok(pool);

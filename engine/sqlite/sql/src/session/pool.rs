@@ -138,6 +138,18 @@ impl Pool {
         spares.remove(newest)
     }
 
+    /// Whether a connection whose session has changed its settings should return to the former
+    /// ones, because a spare has the new ones. A new session starts with the defaults, so each one
+    /// that runs a PRAGMA would otherwise open a connection.
+    fn prefers_former(&self, former: &Variant, new: &Variant) -> bool {
+        former.0 != new.0
+            && former.1 == new.1
+            && self.policy.attaches_in.is_some()
+            && !former.0.replaces_like()
+            && !new.0.replaces_like()
+            && lock(&self.spares).iter().any(|it| it.variant == *new)
+    }
+
     fn put_back(self: &Arc<Self>, spare: Spare) {
         let mut spares = lock(&self.spares);
         spares.push_back(spare);
@@ -196,6 +208,7 @@ impl SqlSession {
     /// Ends a run. The connection returns to the pool if it is provably clean.
     pub(crate) fn release(mut self: Box<Self>) -> IdleSession {
         let (connection, session) = (&self.connection, &mut self.session);
+        let former = session.variant();
         session.counts = connection.counts();
         let settings = authorizer::settings(connection.sqlite());
         let cache_size = authorizer::cache_size(connection.sqlite());
@@ -218,10 +231,17 @@ impl SqlSession {
             return IdleSession::Connected(self);
         }
         let (session, cached) = self.into_parts();
-        if cached.connection.is_at_rest() {
+        let (connection, mut variant) = (&cached.connection, session.variant());
+        if session.pool.prefers_former(&former, &variant) {
+            if configuration::apply(connection, &former.0).is_err() || connection.has_own_state() {
+                return IdleSession::Bare(session);
+            }
+            variant = former;
+        }
+        if connection.is_at_rest() {
             session.pool.put_back(Spare {
                 cached,
-                variant: session.variant(),
+                variant,
                 since: now,
             });
         }

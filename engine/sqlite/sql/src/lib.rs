@@ -109,6 +109,8 @@ pub enum Started {
         writes: bool,
         /// The commits in its databases so far.
         captures: Vec<(DatabaseId, Capture)>,
+        /// Whether it only reads from now on. Report that after `captures`, which are its own.
+        releases_lock: bool,
     },
 }
 
@@ -364,7 +366,9 @@ impl Sql {
         let writes = has_write_lock || may_write == MayWrite::Anywhere;
         let watch = &session.stopper().watch;
         watch.begin(&self.limits, may_write != MayWrite::No, writes);
-        if !has_write_lock {
+        if has_write_lock {
+            watch.write_state.note_lock_used();
+        } else {
             watch.begin_transaction();
         }
         Ok((session, work))
@@ -469,6 +473,7 @@ impl Sql {
             paused.stop(StopReason::TooManyLong);
             return Started::Ran(self.finish_stopped(paused));
         }
+        let has_written = paused.stopper.watch.write_state.writes();
         let writes = paused.stopper.watch.leave();
         let captures = capture(paused.databases.iter());
         let run = OffLoopRun {
@@ -483,8 +488,9 @@ impl Sql {
         self.off_loop.insert(paused.request.session, run);
         Started::Left {
             paused,
-            writes,
+            writes: has_written,
             captures,
+            releases_lock: has_written && !writes,
         }
     }
 

@@ -163,8 +163,22 @@ impl Watch {
         !self.is_stopped()
     }
 
-    /// Records that the run leaves the event loop. It may then take the write lock only if it has
-    /// already started to write. Returns whether it has.
+    /// Precedes a read outside a transaction, in a run that has written. If the read is long, the
+    /// run leaves the event loop without the write lock. Only the event loop can capture its
+    /// commits and release the lock in one step, so a run on a worker first returns there.
+    pub(super) fn begin_read_after_write(&self) {
+        // An extension can commit within a read-only statement.
+        if self.thread_binding.is_bound() {
+            return;
+        }
+        // No commit may be left to capture afterwards.
+        self.commits.complete_note(Vec::new);
+        self.write_state.note_read_after_write();
+        self.enter_event_loop();
+    }
+
+    /// Records that the run leaves the event loop. It may then take the write lock only if it is
+    /// writing. Returns whether it is.
     pub(super) fn leave(&self) -> bool {
         self.write_state.withdraw_offer();
         self.placement.set_off_loop(true);

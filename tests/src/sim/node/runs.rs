@@ -43,6 +43,12 @@ fn limits(leaves: bool) -> RunLimits {
     }
 }
 
+/// Reports that a run has released the write lock.
+fn only_reads(request: RequestId) -> Input {
+    let writes = false;
+    Input::MovedToWorker { request, writes }
+}
+
 impl Node {
     /// What the threads of long runs have done since.
     pub(super) fn run_away(&mut self, now: u64) {
@@ -82,13 +88,18 @@ impl Node {
             .returns
             .pop_front()
             .expect("a run that has returned");
+        let mut released = None;
         let input = match back {
             Return::Ended(returned) => process.databases.sql.take_back(returned).map(Input::Ran),
             Return::NeedsEventLoop(paused) => match process.databases.sql.visit(paused) {
                 Some(Started::Ran(ran)) => Some(Input::Ran(ran)),
                 Some(Started::Left {
-                    paused, captures, ..
+                    paused,
+                    captures,
+                    releases_lock,
+                    ..
                 }) => {
+                    released = releases_lock.then(|| only_reads(paused.request()));
                     let stage = Stage::Runs(paused);
                     let due = now + self.threads.below(12);
                     self.running().away.push(Away { due, stage });
@@ -97,7 +108,7 @@ impl Node {
                 None => None,
             },
         };
-        if let Some(input) = input {
+        for input in input.into_iter().chain(released) {
             self.running().driver.answer(input);
         }
     }
@@ -149,6 +160,7 @@ impl Node {
                 paused,
                 writes,
                 captures,
+                releases_lock,
             } => {
                 self.tally.count(Kind::LongRun);
                 let stage = Stage::Runs(paused);
@@ -157,7 +169,11 @@ impl Node {
                 process
                     .driver
                     .answer(Input::MovedToWorker { request, writes });
-                Input::Captured { captures }
+                process.driver.answer(Input::Captured { captures });
+                if !releases_lock {
+                    return;
+                }
+                only_reads(request)
             }
         };
         process.driver.answer(input);

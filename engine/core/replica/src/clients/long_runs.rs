@@ -4,9 +4,10 @@
 //! Such a run may commit at any moment, and other sessions can see its commit before its end is
 //! reported. Three rules keep the gate correct:
 //!
-//! 1. A run that has begun to write holds its databases' write locks until it returns, and no run
-//!    begins to write while it is on a worker. So every commit that is captured meanwhile is the
-//!    holder's, even if another run returned the capture.
+//! 1. A run that has begun to write holds its databases' write locks until it returns, or until all
+//!    its commits are captured and it only reads. No run begins to write while it is on a worker.
+//!    So every commit that is captured meanwhile is the holder's, even if another run returned the
+//!    capture.
 //! 2. Every capture enters the batch before the reply that came with it reaches the gate.
 //! 3. A commit is visible a moment before it can be captured. A reply whose snapshot is ahead of
 //!    all captures waits for the next one.
@@ -33,18 +34,19 @@ const FULL_GRACE_TICKS: u64 = 100;
 const TRANSFER_IDLE_TICKS: u64 = 2;
 
 impl Clients {
-    /// Records that a run has moved to a worker.
+    /// Records that a run has moved to a worker, or that it no longer writes there.
     pub(crate) fn moved_to_worker(&mut self, context: &Context, request: RequestId, writes: bool) {
         let since_tick = context.now;
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return;
         };
         let writes = writes && !(mutation!(LentNotWriting) && session.is_borrowed());
+        let is_interrupted = session.long_run().is_some_and(|run| run.is_interrupted);
         session.moved_to_worker(LongRun {
             request,
             since_tick,
             writes,
-            is_interrupted: false,
+            is_interrupted,
         });
         let databases = session.databases.clone();
         if writes {

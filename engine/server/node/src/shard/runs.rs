@@ -37,7 +37,7 @@ impl Shard {
         let started_at = Instant::now();
         self.trace(request, Cause::Sql, started_at);
         let started = self.sql.borrow_mut().start(request, work, may_write);
-        let input = match started {
+        match started {
             Started::Ran(ran) => {
                 if !ran.captures.is_empty() {
                     self.time_write(request, started_at);
@@ -47,19 +47,28 @@ impl Shard {
                     self.scouts.add(request, work);
                 }
                 self.trace_end(&ran);
-                Input::Ran(ran)
+                self.replica.step(Input::Ran(ran));
             }
             Started::Left {
                 paused,
                 writes,
                 captures,
+                releases_lock,
             } => {
                 self.continue_paused(paused);
                 self.replica.step(Input::MovedToWorker { request, writes });
-                Input::Captured { captures }
+                self.report_captures(request, Input::Captured { captures }, releases_lock);
             }
-        };
-        self.replica.step(input);
+        }
+    }
+
+    /// Reports the commits of a run that leaves the event loop, while it still has the write lock.
+    fn report_captures(&self, request: RequestId, captured: Input, releases_lock: bool) {
+        self.replica.step(captured);
+        if releases_lock {
+            let writes = false;
+            self.replica.step(Input::MovedToWorker { request, writes });
+        }
     }
 
     /// Records the times of a run that has finished on the event loop with pages to commit.
@@ -155,13 +164,18 @@ impl Shard {
             }
             Some(WorkerEvent::NeedsEventLoop(paused)) => {
                 let resumed = self.sql.borrow_mut().visit(paused);
-                resumed.map(|resumed| match resumed {
-                    Started::Ran(ran) => Input::Ran(ran),
+                resumed.and_then(|resumed| match resumed {
+                    Started::Ran(ran) => Some(Input::Ran(ran)),
                     Started::Left {
-                        paused, captures, ..
+                        paused,
+                        captures,
+                        releases_lock,
+                        ..
                     } => {
+                        let request = paused.request();
                         self.continue_paused(paused);
-                        Input::Captured { captures }
+                        self.report_captures(request, Input::Captured { captures }, releases_lock);
+                        None
                     }
                 })
             }

@@ -45,6 +45,8 @@ impl SqlSession {
                 watch.transaction.note_change(statement.only_removes());
             }
             attached::share_conflicts(&self.connection);
+        } else if statement.returns_rows() && self.can_release_lock() {
+            self.connection.watch().begin_read_after_write();
         }
         if statement.optimizes() && self.connection.has_attached() {
             return Err(Stop::Failed(optimizes_while_attached()));
@@ -55,6 +57,16 @@ impl SqlSession {
             return Err(Stop::Failed(Error::Sqlite { code, message }));
         }
         Ok(())
+    }
+
+    /// Whether the run has the write lock only for writes that have ended. A batch with a key keeps
+    /// it to store its response, and a borrowed connection for its next statement.
+    fn can_release_lock(&self) -> bool {
+        self.connection.watch().write_state.keeps_used_lock()
+            && !self.in_transaction()
+            && !self.has_write_lock()
+            && !self.was_borrowed
+            && self.recording.key().is_none()
     }
 
     /// Binds the parameters and steps once. A write in a run that may not write stops before it has

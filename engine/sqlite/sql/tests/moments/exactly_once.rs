@@ -11,7 +11,9 @@ use ringlite_types::{
 };
 
 use super::batches::{ENDLESS, batch};
-use super::test_node::{TestNode, receive};
+use super::long_runs::LONG_INSERT;
+use super::read_after_write::LONG_READ;
+use super::test_node::{TestNode, WorkerStop, receive};
 
 const INSERT: &str = "INSERT INTO t (data) VALUES ('x')";
 /// It takes the write lock, and commits nothing.
@@ -289,6 +291,40 @@ fn small_results_are_replayed_and_large_ones_are_lost() {
         }
         assert_eq!(scene.node.rows(), rows);
     }
+}
+
+#[test]
+fn a_batch_that_has_released_the_lock_for_a_read_resumes_after_its_write() {
+    let mut scene = Scene::new();
+    let work = Work::Batch(batch(&[LONG_INSERT, LONG_READ]));
+    let (mut pending, session) = (scene.ids.begin(), scene.session());
+    let tag = scene.tag(&mut pending, Attempt::First);
+    scene.node.move_early();
+    let first = scene.send_in(session, work.clone(), tag);
+    let WorkerStop::NeedsEventLoop(paused) = scene.node.run_until_stop() else {
+        panic!("it has kept the lock to its end");
+    };
+    scene.node.visit(paused);
+    scene.fail_over();
+    assert_eq!(scene.node.reply(first), Err(Error::OutcomeUnknown));
+    let (session, tag) = (scene.session(), scene.tag(&mut pending, Attempt::Retry));
+    let retry = scene.send_in(session, work, tag);
+    scene.node.finish_workers();
+    assert!(matches!(scene.reply(retry), Ok(Reply::Batch { .. })));
+    assert_eq!(scene.node.rows(), 1);
+}
+
+#[test]
+fn a_batch_with_a_key_keeps_the_lock_during_a_read() {
+    let mut scene = Scene::new();
+    let (mut pending, session) = (scene.ids.begin_with_key([1; 16]), scene.session());
+    let tag = scene.tag(&mut pending, Attempt::First);
+    scene.node.move_early();
+    let request = scene.send_in(session, Work::Batch(batch(&[INSERT, LONG_READ])), tag);
+    let returned = scene.node.run_on_worker();
+    assert!(scene.node.replica().lock_holders().contains(&session));
+    scene.node.report_end(returned);
+    assert!(matches!(scene.reply(request), Ok(Reply::Batch { .. })));
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod members;
 mod partial_commits;
 mod priorities;
 mod prune;
+mod read_after_write;
 mod resuming;
 mod secondary_shards;
 mod shared_handles;

@@ -300,11 +300,20 @@ impl TestNode {
                 paused,
                 writes,
                 captures,
+                releases_lock,
             } => {
-                self.on_workers.push(paused);
                 self.driver.answer(Input::MovedToWorker { request, writes });
-                self.driver.answer(Input::Captured { captures });
+                self.leave(paused, Input::Captured { captures }, releases_lock);
             }
+        }
+    }
+
+    fn leave(&mut self, paused: Paused, captured: Input, releases_lock: bool) {
+        let (request, writes) = (paused.request(), false);
+        self.on_workers.push(paused);
+        self.driver.answer(captured);
+        if releases_lock {
+            self.driver.answer(Input::MovedToWorker { request, writes });
         }
     }
 
@@ -471,10 +480,13 @@ impl TestNode {
         let input = match self.sql.visit(paused) {
             Some(Started::Ran(ran)) => Some(Input::Ran(ran)),
             Some(Started::Left {
-                paused, captures, ..
+                paused,
+                captures,
+                releases_lock,
+                ..
             }) => {
-                self.on_workers.push(paused);
-                Some(Input::Captured { captures })
+                self.leave(paused, Input::Captured { captures }, releases_lock);
+                None
             }
             None => None,
         };

@@ -4,7 +4,8 @@
 //! and (b) leadership was confirmed at or after its request arrived. The commit of an entry that
 //! was proposed after the arrival gives both. Otherwise a ReadIndex round gives (b) (Raft thesis,
 //! section 6.4). A request that a follower has forwarded counts as that follower's response to such
-//! a round, because it reports the follower's term at a time after the call began.
+//! a round, because it reports the follower's term at a time after the call began. The reply to a
+//! lone `BEGIN IMMEDIATE` is [exempt](super::early_begin) if it would have to wait for (a).
 //!
 //! A rejection means that the request had no effect, and is released immediately. But a script
 //! commits one statement after another, and may be rejected in between, while it waits for a thread
@@ -20,6 +21,7 @@ use ringlite_types::{
 };
 use ringlite_vfs::WalPosition;
 
+use super::early_begin::is_success;
 use super::retries::Retries;
 use super::{Clients, INTERNAL_SERIAL};
 use crate::Effect;
@@ -159,6 +161,22 @@ fn rejection_reply(
     }
 }
 
+/// The newest content of the snapshots at these positions, all of which are captured.
+fn content_of(
+    catalogue: &Catalogue,
+    speculation: &Speculation,
+    positions: &Positions,
+) -> SnapshotContent {
+    let contents = positions.iter().map(|(database, position)| {
+        let is_in_batch = speculation.batch().changes(database);
+        let state = catalogue.get(database);
+        state.map_or(SnapshotContent::Committed, |state| {
+            state.content_of(position, is_in_batch)
+        })
+    });
+    contents.max().unwrap_or(SnapshotContent::Committed)
+}
+
 /// The error in a reply whose request an operator has cancelled.
 fn cancellation_in(reply: &Result<Reply, Error>) -> Option<&Error> {
     let error = match reply {
@@ -240,6 +258,8 @@ impl Clients {
         };
         // A batch without statements has read nothing, even if it has begun a transaction.
         let is_empty = matches!(&reply, Ok(Reply::Batch { answers, .. }) if answers.is_empty());
+        let may_be_early = session.may_reply_early(request) && !has_written && is_success(&reply);
+        session.has_ungated_counts = false;
         session.held += 1;
         let mut positions = session.connection_state.snapshots.clone();
         if let Some(written) = written {
@@ -258,10 +278,18 @@ impl Clients {
             // The commit of the request's own entry confirms leadership too.
             needs_confirmation: needs_confirmation && !has_written && !is_empty,
         };
-        if seen.ahead.is_empty() {
-            self.hold_seen(context, catalogue, speculation, seen);
-        } else {
+        let is_uncommitted = || match content_of(catalogue, speculation, &seen.positions) {
+            SnapshotContent::Committed => false,
+            SnapshotContent::UpTo(index) => index > context.applied,
+            SnapshotContent::Batch => true,
+        };
+        if !seen.ahead.is_empty() {
             self.gate.ahead.push(seen);
+        } else if may_be_early && is_uncommitted() {
+            let (held, confirms) = (seen.held, None);
+            self.release(context, Held { confirms, ..held });
+        } else {
+            self.hold_seen(context, catalogue, speculation, seen);
         }
     }
 
@@ -444,14 +472,7 @@ impl Clients {
         speculation: &Speculation,
         seen: Seen,
     ) {
-        let contents = seen.positions.iter().map(|(database, position)| {
-            let is_in_batch = speculation.batch().changes(database);
-            let state = catalogue.get(database);
-            state.map_or(SnapshotContent::Committed, |state| {
-                state.content_of(position, is_in_batch)
-            })
-        });
-        let index = match contents.max().unwrap_or(SnapshotContent::Committed) {
+        let index = match content_of(catalogue, speculation, &seen.positions) {
             SnapshotContent::Committed => LogIndex::ZERO,
             SnapshotContent::UpTo(index) => index,
             SnapshotContent::Batch => {

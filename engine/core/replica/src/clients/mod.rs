@@ -5,6 +5,7 @@
 
 mod admission;
 mod deferred_begin;
+mod early_begin;
 mod follower_reads;
 mod gate;
 mod long_runs;

@@ -8,6 +8,7 @@ use ringlite_types::{
     Work,
 };
 
+use super::early_begin::is_lone_begin;
 use super::select_text::SelectText;
 use super::termination::Termination;
 use super::transaction_end::Phase;
@@ -22,6 +23,8 @@ pub(super) struct Run {
     resumes: bool,
     /// Whether it may be more than one statement.
     is_script: bool,
+    /// Whether it is nothing but `BEGIN IMMEDIATE`.
+    only_begins: bool,
     /// The SELECT that it prepares.
     prepares: Option<SelectText>,
     /// Whether an application thread has borrowed the connection.
@@ -36,6 +39,7 @@ impl Run {
             connects: matches!(work, Work::Connect { .. }),
             resumes: matches!(work, Work::Resume(_)),
             is_script: may_be_script(work.unrecorded()),
+            only_begins: is_lone_begin(work.unrecorded()),
             is_borrowed: *work == Work::Borrow || work.is_application_code(),
             prepares: match work {
                 Work::Prepare { sql, .. } => SelectText::of(sql),
@@ -119,6 +123,10 @@ pub(super) struct Session {
     pub(super) transaction: Option<Transaction>,
     /// The number of its replies that wait at the gate.
     pub(super) held: u32,
+    /// Whether its last run was a lone `BEGIN IMMEDIATE`.
+    pub(super) has_only_begun: bool,
+    /// Whether a run has changed its counts, and no run's reply has reached the gate since.
+    pub(super) has_ungated_counts: bool,
     pub(super) last_active_tick: u64,
     /// The tick at which its connection took its snapshot.
     pub(super) snapshot_since_tick: Option<u64>,
@@ -150,6 +158,8 @@ impl Session {
             report: SessionReport::default(),
             transaction: None,
             held: 0,
+            has_only_begun: false,
+            has_ungated_counts: false,
             last_active_tick: now,
             snapshot_since_tick: None,
             run: Some(Run::of(&Work::Connect { database, options })),
@@ -289,7 +299,10 @@ impl Session {
     ) -> Ended {
         let run = self.run.take().unwrap_or_default();
         let continues = connection_state.in_transaction && !connection_state.was_outside;
+        let counts = self.report.counts;
         self.update_report(&connection_state, run.resumes, continues);
+        self.has_only_begun = run.only_begins;
+        self.has_ungated_counts |= !run.only_begins && self.report.counts != counts;
         let writes = connection_state.has_write_lock || has_committed;
         let mut before = self.transaction;
         let mut observation = None;
@@ -362,6 +375,18 @@ impl Session {
             || self.is_running()
             || self.parked == Some(request)
             || self.waiting.iter().any(|at| at.request == request)
+    }
+
+    /// Whether the reply to the run that has just ended may be [early](super::early_begin).
+    pub(super) fn may_reply_early(&self, request: RequestId) -> bool {
+        self.has_only_begun
+            && self.was_begun_by(request)
+            && self.connection_state.has_write_lock
+            // The reply has the session's counts, and must not overtake an earlier one.
+            && self.held == 0
+            && !self.has_ungated_counts
+            // Its caller may borrow the connection next, whose results do not pass the gate.
+            && !self.options.is_transaction
     }
 
     /// Whether this request began the open transaction.

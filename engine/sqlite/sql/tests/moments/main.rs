@@ -9,6 +9,7 @@ mod confirmation;
 mod databases;
 mod deferred_begin;
 mod deltas;
+mod early_begin;
 mod exactly_once;
 mod follower_memory;
 mod follower_reads;

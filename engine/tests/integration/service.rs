@@ -116,7 +116,23 @@ fn no_order_is_lost_with_the_leader_and_nobody_meets_two_errors() {
     });
     println!("{ORDERS} orders; the errors of each customer: {errors:?}");
     assert_eq!(errors.iter().max(), Some(&1), "{errors:?}");
-    let (_, orders) = ask(&ports[(leader + 1) % 3], "GET /orders", "").unwrap();
+    let survivor = &ports[(leader + 1) % 3];
+    let declined = ask(
+        survivor,
+        "PUT /orders/-1",
+        r#"{"item": "tea", "count": 9000}"#,
+    );
+    assert_eq!(
+        declined,
+        Some((422, r#"{"NotEnough":{"left":7600}}"#.into()))
+    );
+    assert_eq!(ask(survivor, "GET /ready", ""), Some((200, String::new())));
+    let (_, metrics) = ask(survivor, "GET /metrics", "").unwrap();
+    assert!(
+        metrics.contains("ringlite_waiting_writers{shard=\"0\"} 0"),
+        "{metrics}"
+    );
+    let (_, orders) = ask(survivor, "GET /orders", "").unwrap();
     let orders: Vec<serde_json::Value> = serde_json::from_str(&orders).unwrap();
     let numbers = orders.iter().map(|order| order["number"].as_u64().unwrap());
     assert!(numbers.eq(0..ORDERS));

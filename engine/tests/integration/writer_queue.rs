@@ -1,6 +1,7 @@
 //! Closures, procedures and batches wait for the write lock like statements.
 
 use std::sync::{Arc, OnceLock};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once};
@@ -99,6 +100,30 @@ fn all_kinds_of_writes_time_out_behind_a_closure_of_their_own_handle() {
     });
     assert_eq!(closure.unwrap(), [ErrorKind::WriteLockTimeout; 5]);
     assert_eq!(numbers(&database), [9]);
+}
+
+#[test]
+fn the_metrics_count_commits_waiting_writers_and_timeouts() {
+    let (node, database) = start(|it| patient(it).busy_timeout(Duration::from_secs(2)));
+    let metric = |name: &str| {
+        let all = block_on(ringlite::http::metrics(&node));
+        let line = all.lines().find(|line| line.starts_with(name)).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<i64>().unwrap()
+    };
+    let before = metric("ringlite_commits_total");
+    (0..3).for_each(|_| block_on(insert(&database, 1)).unwrap());
+    (0..3).for_each(|_| block_on(insert(&database, 2)).unwrap());
+    assert_eq!(metric("ringlite_commits_total"), before + 6);
+    let _holder = database.begin().unwrap();
+    std::thread::scope(|scope| {
+        let database = &database;
+        let writer = |x| scope.spawn(move || block_on(insert(database, x)).unwrap_err());
+        let writers = Vec::from_iter((0..KINDS).map(writer));
+        while metric("ringlite_waiting_writers") == 0 {
+            assert!(!writers.iter().all(ScopedJoinHandle::is_finished));
+        }
+    });
+    assert_eq!(metric("ringlite_write_lock_timeouts_total"), KINDS);
 }
 
 #[test]

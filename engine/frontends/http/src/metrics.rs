@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
+use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle, Writers};
 use ringlite_node::startup::NodeHandle;
 use ringlite_protocol::DatabaseEntry;
 use ringlite_protocol::status::{BackupStatus, ShardStatus, WebhookStatus};
@@ -45,6 +45,7 @@ pub(super) async fn of_node(node: &NodeHandle, account: Account) -> Metrics {
     }
     put_deltas(&mut metrics, &measured.deltas);
     put_follower_reads(&mut metrics, node.shards.all().unwrap_or_default());
+    put_writers(&mut metrics, node.shards.all().unwrap_or_default());
     put_databases(&mut metrics, node, account, &measured.databases);
     if let Some(backup) = node.shards.backup(account) {
         put_backup(&mut metrics, &backup);
@@ -89,6 +90,27 @@ fn put_follower_reads(metrics: &mut Metrics, shards: &[ShardHandle]) {
     put("ringlite_follower_reads_forwarded_total", help, |it| {
         &it.forwarded
     });
+}
+
+fn put_writers(metrics: &mut Metrics, shards: &[ShardHandle]) {
+    let mut put = |name, kind, help, count: fn(&Writers) -> &AtomicU64| {
+        let series = metrics.begin(name, kind, help);
+        for (shard, handle) in shards.iter().enumerate() {
+            let count = count(&handle.writers).load(Ordering::Relaxed);
+            series.put(&[("shard", &shard_label(shard))], count as f64);
+        }
+    };
+    let help = "Requests that wait for a database's write lock.";
+    put("ringlite_waiting_writers", Kind::Gauge, help, |it| {
+        &it.waiting
+    });
+    let help = "Requests that have failed, because they waited too long for a write lock.";
+    put(
+        "ringlite_write_lock_timeouts_total",
+        Kind::Counter,
+        help,
+        |it| &it.timeouts,
+    );
 }
 
 fn put_backup(metrics: &mut Metrics, backup: &BackupStatus) {

@@ -87,14 +87,11 @@ impl Reply {
 
     /// The reply to an atomic batch: rows or counts for each statement, up to the first error.
     pub fn into_results(self) -> Vec<Result<Self, Error>> {
-        let convert = |(answer, _)| match answer {
-            StatementResult::Executed(executed) => Ok(Self::Executed(executed)),
-            StatementResult::Rows(rows) => Ok(Self::Rows(rows.unpack())),
-            StatementResult::Failed(error) => Err(error),
-        };
         match self {
             Self::Results(results) => results,
-            Self::Batch { answers, .. } => answers.into_iter().map(convert).collect(),
+            Self::Batch { answers, .. } => {
+                answers.into_iter().map(|it| it.0.into_reply()).collect()
+            }
             other => unreachable!("a batch has the reply {other:?}"),
         }
     }
@@ -126,6 +123,17 @@ pub enum StatementResult {
     Rows(Box<PackedRows>),
     /// It failed.
     Failed(Error),
+}
+
+impl StatementResult {
+    /// The reply that the statement would have had alone.
+    pub fn into_reply(self) -> Result<Reply, Error> {
+        match self {
+            Self::Executed(executed) => Ok(Reply::Executed(executed)),
+            Self::Rows(rows) => Ok(Reply::Rows(rows.unpack())),
+            Self::Failed(error) => Err(error),
+        }
+    }
 }
 
 /// The counters that SQLite reports after a statement.

@@ -198,7 +198,8 @@ impl PackedRows {
     /// The approximate memory of [`PackedRows::unpack`].
     pub fn unpacked_bytes(&self) -> usize {
         let content: usize = self.chunks.iter().map(Vec::len).sum();
-        content + self.value_count as usize * size_of::<Value>()
+        let rows = self.row_count() as usize * 2 * size_of::<Vec<Value>>();
+        content + rows + self.value_count as usize * size_of::<Value>()
     }
 
     /// The same rows with a separate allocation for each value.

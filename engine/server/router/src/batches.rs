@@ -228,6 +228,7 @@ impl BatchRunner {
         let options = SessionOptions {
             account: key.account,
             repeats_reads: key.is_interactive,
+            is_embedded: false,
             ..SessionOptions::HANDLE
         };
         Ok(LocalSession::new(self.shard(&key.database)?, options))

@@ -156,12 +156,16 @@ impl NodeSession {
         let reply = session.run_closure(id, Box::new(job));
         let reply = self.until_deadline(reply.wait()).await;
         let reply = reply.ok_or(Failure::Final(Error::OutcomeUnknown))?;
-        match speculative.recv_async().await {
-            Ok(speculative) => {
+        match self.until_deadline(speculative.recv_async()).await {
+            // The closure is blocked, and has lost its connection.
+            None => Err(Failure::Final(reply.err().unwrap_or(Error::OutcomeUnknown))),
+            Some(Ok(speculative)) => {
                 self.await_commit(speculative, ready(reply), Mode::Async)
                     .await
             }
-            Err(_) => Err((self.closures).failure(&session, reply.err().unwrap_or(Error::Stopped))),
+            Some(Err(_)) => {
+                Err((self.closures).failure(&session, reply.err().unwrap_or(Error::Stopped)))
+            }
         }
     }
 

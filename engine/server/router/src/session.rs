@@ -38,7 +38,8 @@ pub struct NodeSession {
     pub(crate) local: Arc<LocalSession>,
     pub(crate) remote: Arc<RemoteSession>,
     pub(crate) closures: Arc<ClosureSession>,
-    side: Arc<SideSession<Self>>,
+    /// For calls, and for batches. A batch that waits for the write lock would hold calls back.
+    sides: Arc<[SideSession<Self>; 2]>,
     readers: Arc<ReadSessions>,
     /// Cancels the interrupt at the deadline when it is dropped.
     alarm: Option<flume::Sender<()>>,
@@ -66,7 +67,7 @@ pub struct InterruptHandle {
     local: Weak<LocalSession>,
     remote: Weak<RemoteSession>,
     closures: Weak<ClosureSession>,
-    side: Weak<SideSession<NodeSession>>,
+    sides: Weak<[SideSession<NodeSession>; 2]>,
     readers: Weak<ReadSessions>,
     calls: Weak<Calls>,
 }
@@ -84,8 +85,9 @@ impl InterruptHandle {
         if let Some(closures) = self.closures.upgrade() {
             closures.interrupt();
         }
-        if let Some(side) = self.side.upgrade().and_then(|side| side.current()) {
-            side.interrupt_handle().interrupt();
+        if let Some(sides) = self.sides.upgrade() {
+            let used = sides.iter().filter_map(SideSession::current);
+            used.for_each(|side| side.interrupt_handle().interrupt());
         }
         if let Some(readers) = self.readers.upgrade() {
             readers.interrupt();
@@ -116,7 +118,7 @@ impl NodeSession {
             local: Arc::new(LocalSession::new(shard, scope.options)),
             remote: RemoteSession::new(Arc::<ShardClient>::clone(shard), &scope),
             closures: Arc::default(),
-            side: Arc::default(),
+            sides: Arc::default(),
             readers: Arc::default(),
             alarm: None,
             calls: Arc::new(Calls::new(settings, after_loss)),
@@ -207,7 +209,7 @@ impl NodeSession {
     }
 
     /// Continues in a new session that has only the databases and PRAGMAs of this one. That rolls
-    /// back its transaction, interrupts its calls, and ends its failure after a loss of state.
+    /// back its transaction, interrupts its statements, and ends its failure after a loss of state.
     pub fn reset(&self) {
         self.calls.reset(|| self.close());
     }
@@ -304,7 +306,7 @@ impl NodeSession {
             local: Arc::downgrade(&self.local),
             remote: Arc::downgrade(&self.remote),
             closures: Arc::downgrade(&self.closures),
-            side: Arc::downgrade(&self.side),
+            sides: Arc::downgrade(&self.sides),
             readers: Arc::downgrade(&self.readers),
             calls: Arc::downgrade(&self.calls),
         }
@@ -328,7 +330,8 @@ impl NodeSession {
         if work.is_one_trip_transaction() {
             self.check_write()?;
             let fork = |settings| self.derive(self.scope.options, settings, &[]);
-            let side = self.side.get(self, fork)?;
+            let is_batch = matches!(work, Work::Batch(_));
+            let side = self.sides[usize::from(is_batch)].get(self, fork)?;
             return side.run_call(&work, Call::new(&work, false), mode).await;
         }
         if let Err(nested) = Writing::check(&self.shard().readers, self.database())

@@ -123,7 +123,7 @@ impl BorrowedConnection {
         self.direct.set_write(tag.id());
     }
 
-    /// Ends the transaction. Another one may begin after it.
+    /// Ends the transaction.
     ///
     /// # Errors
     /// The transaction was not committed.

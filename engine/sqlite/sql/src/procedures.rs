@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ringlite_types::{Error, Reply, Result, WriteId};
+use ringlite_types::{CODE_NO_PROCEDURE, Error, Reply, Result, WriteId};
 use rusqlite::ffi;
 
 use crate::borrowed_connection::BorrowedConnection;
@@ -44,7 +44,11 @@ impl BorrowedConnection {
 /// it, or believe that it has committed. A procedure can get them only from another call.
 fn of_procedure(error: Error) -> Error {
     match error {
-        Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. } => error,
+        Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. }
+            if error.code() != CODE_NO_PROCEDURE =>
+        {
+            error
+        }
         other => Error::misuse(
             ffi::SQLITE_ERROR,
             format!("the procedure was rolled back, because a call in it has failed: {other}"),

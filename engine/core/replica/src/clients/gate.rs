@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringlite_raft::{LogIndex, NodeId, ReadId, Role, Term};
 use ringlite_types::{
-    DatabaseId, Error, Reply, RequestId, SessionId, SessionReport, StatementResult,
+    DatabaseId, Error, ErrorKind, Reply, RequestId, SessionId, SessionReport, StatementResult,
     TransactionState,
 };
 use ringlite_vfs::WalPosition;
@@ -142,6 +142,11 @@ impl Gate {
     }
 }
 
+/// Whether a run was stopped. Its earlier statements may have committed.
+fn is_stop(error: &Error) -> bool {
+    error.is_interrupt() || error.kind() == ErrorKind::SnapshotTooOld
+}
+
 /// The reply for an error that means "no effect". If the request did have an effect, the reply
 /// reports an unknown outcome instead.
 fn rejection_reply(
@@ -153,7 +158,7 @@ fn rejection_reply(
     if !has_written && !retries.is_resumed(request) {
         return Err(error);
     }
-    if error.is_interrupt() && retries.id_of(request).is_some() {
+    if is_stop(&error) && retries.id_of(request).is_some() {
         // A retry would resume a request that was cancelled or has timed out.
         Ok(Reply::Expired)
     } else {
@@ -251,7 +256,7 @@ impl Clients {
         let has_written = written.is_some();
         let reply = match reply {
             // SQLite checks for an interrupt once more after it has executed a COMMIT.
-            Err(error) if error.denies_request() || error.is_interrupt() => {
+            Err(error) if error.denies_request() || is_stop(&error) => {
                 rejection_reply(&self.retries, request, has_written, error)
             }
             reply => reply,

@@ -29,8 +29,6 @@ const ALARM_REPEATS: [Duration; 3] = [
 /// Work for the event loop.
 enum Job {
     Connect(Arc<Connection>),
-    /// Drops the sender after this time.
-    Sleep(Duration, flume::Sender<()>),
     /// Calls the function at this time and a few times after it, as long as the sender lives.
     Alarm(Instant, Box<dyn Fn() + Send>, flume::Receiver<()>),
 }
@@ -98,10 +96,9 @@ impl LeaderLink {
 
     /// Waits for `time`, or until the shard has stopped.
     pub async fn sleep(&self, time: Duration) {
-        let (timer, expired) = flume::bounded(0);
-        if self.jobs.send(Job::Sleep(time, timer)).is_ok() {
-            _ = expired.recv_async().await;
-        }
+        let (timer, expired) = flume::bounded(1);
+        let _alarm = self.set_alarm(Instant::now() + time, move || _ = timer.try_send(()));
+        _ = expired.recv_async().await;
     }
 
     /// Calls `ring` on the event loop at `time`, and again a few times for requests that were on
@@ -175,7 +172,6 @@ fn spawn_job(job: Job, dialer: Dialer, is_running: flume::Receiver<()>) {
         let _is_running = is_running;
         match &job {
             Job::Connect(connection) => Box::pin(connection.run(&dialer)).await,
-            Job::Sleep(time, _timer) => executor::sleep(*time).await,
             Job::Alarm(time, ring, is_owned) => {
                 let rings = async {
                     let first = time.saturating_duration_since(Instant::now());

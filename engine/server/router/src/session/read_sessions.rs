@@ -15,6 +15,8 @@ use crate::mode::Mode;
 
 /// On another node, each counts as a client. Further reads share the handle's own session.
 const SESSIONS_MAX: usize = 64;
+/// How many stay open after a burst.
+const IDLE_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct ReadSessions {
@@ -76,6 +78,13 @@ impl ReadSessions {
         })
     }
 
+    fn put_back(&self, session: Arc<NodeSession>) {
+        let idle = &mut lock(&self.sessions).idle;
+        if idle.len() < IDLE_MAX {
+            idle.push(session);
+        }
+    }
+
     pub(super) fn interrupt(&self) {
         let all = Vec::from_iter(lock(&self.sessions).all.iter().filter_map(Weak::upgrade));
         all.iter().for_each(|it| it.interrupt_handle().interrupt());
@@ -98,7 +107,7 @@ impl NodeSession {
         {
             let reply = session.read_with(&state, &work).await;
             if !reply.as_ref().is_err_and(is_of_session) {
-                lock(&self.readers.sessions).idle.push(session);
+                self.readers.put_back(session);
                 return reply;
             }
         }

@@ -171,7 +171,7 @@ impl SqlSession {
         let ended = match self.connection.watch().stop_error() {
             _ if !self.in_transaction() => Err(Error::rolled_back_earlier()),
             Some(stopped) => Err(stopped),
-            None if commits => self.run_control(limits, "COMMIT"),
+            None if commits => self.commit(limits),
             None => Ok(()),
         };
         if self.in_transaction() {
@@ -181,6 +181,19 @@ impl SqlSession {
         match ended {
             Err(_) if !commits => Ok(Executed::default()),
             ended => ended.map(|()| self.connection.executed_counts()),
+        }
+    }
+
+    /// SQLite checks for an interrupt once more after it has committed, which is too late.
+    fn commit(&mut self, limits: &RunLimits) -> Result<(), Error> {
+        let before = self.connection.watch().commits.count();
+        match self.run_control(limits, "COMMIT") {
+            Err(stop)
+                if stop.is_interrupt() && self.connection.watch().commits.count() > before =>
+            {
+                Ok(())
+            }
+            committed => committed,
         }
     }
 

@@ -471,20 +471,26 @@ async fn send_response(call: &Call, status: RunStatus, reply: Result<Reply>) {
 
 /// Ends the response. If the reply exceeds the memory budget, it reports `if_too_large` instead.
 async fn send_reply(call: &Call, reply: Result<Reply>, if_too_large: Error) {
-    let Ok(Reply::Batch { answers, .. }) = &reply else {
+    let Ok(Reply::Batch { answers, .. }) = reply else {
         return send_part(call, reply, if_too_large, true).await;
     };
-    let bytes = answers.iter().map(|(answer, _)| match answer {
-        StatementResult::Rows(rows) => rows.unpacked_bytes(),
-        _ => 0,
-    });
-    let results = convert(bytes.sum(), move || reply.map(Reply::into_results));
-    let results = results.await.unwrap_or_default();
     // A batch that was rolled back must not seem to have lost its rows after a commit.
-    let if_too_large = results.last().and_then(|it| it.as_ref().err().cloned());
-    let if_too_large = if_too_large.unwrap_or(Error::ResultLost);
-    let count = results.len();
-    for (number, result) in std::iter::once(Ok(Reply::Done)).chain(results).enumerate() {
+    let if_too_large = match answers.last() {
+        Some((StatementResult::Failed(error), _)) => error.clone(),
+        _ => Error::ResultLost,
+    };
+    let count = answers.len();
+    send_part(call, Ok(Reply::Done), if_too_large.clone(), count == 0).await;
+    for (number, (answer, _)) in (1..).zip(answers) {
+        let bytes = match &answer {
+            StatementResult::Rows(rows) => rows.unpacked_bytes(),
+            _ => 0,
+        };
+        let reservation = Reservation::new(bytes);
+        let result = match &reservation {
+            Ok(_) => convert(bytes, move || answer.into_reply()).await,
+            Err(_) => Err(if_too_large.clone()),
+        };
         send_part(call, result, if_too_large.clone(), number == count).await;
     }
 }

@@ -13,6 +13,7 @@ pub mod machine {
 pub mod sql {
     pub use ringlite_sql::borrowed_connection::BorrowedConnection;
     pub use ringlite_sql::direct::{Direct, DirectRows};
+    pub use ringlite_sql::procedures::Output;
     pub use ringlite_sql::reader::Reader;
     pub use ringlite_sql::workers::WorkerEvent;
     pub use ringlite_sql::{

@@ -103,6 +103,10 @@ const MISTAKES: &[Mistake] = &[
                 "ScriptRestartsOnRetry",
                 "a half-committed script is run from its start",
             ),
+            (
+                "OutputNotRecorded",
+                "a procedure commits without a record of its output",
+            ),
         ],
     },
     Mistake {

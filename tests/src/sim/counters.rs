@@ -2,8 +2,10 @@
 //!
 //! No statement is idempotent, and each increment has a row of its own, so the final value of a row
 //! is the number of times that its increment was applied. Attempts can be delayed beyond their
-//! retries, as in a socket buffer.
+//! retries, as in a socket buffer. Some clients share one session for their procedures and atomic
+//! batches, like the clones of a handle.
 
+mod one_trip;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ use super::tally::Kind;
 pub(super) const SESSIONS: std::ops::Range<u64> = 1 << 31..1 << 32;
 
 const CLIENTS: usize = 3;
+/// In some seeds, this many further clients send only procedures and atomic batches.
+const HANDLE_CLIENTS: usize = 3;
 const OPEN: u64 = 1;
 const PRELUDE: u64 = 2;
 const TAGGED: u64 = 3;
@@ -42,6 +46,10 @@ pub(super) struct Counters {
     keyed: Option<Write>,
     /// The value that each counter must have. Any other must not exceed 1.
     expected: BTreeMap<i64, i64>,
+    /// The outputs that callers have received, by the id of the row that must store them.
+    outputs: BTreeMap<i64, Vec<u8>>,
+    /// The session of the procedures and atomic batches, with its last request.
+    shared: Option<Connection>,
 }
 
 struct Client {
@@ -57,6 +65,8 @@ struct Call {
     pending: PendingWrite,
     /// Whether its node knew at the start of a committed entry from which the log records ids.
     is_recorded: bool,
+    /// The same for an entry that enables procedures and atomic batches.
+    has_procedures: bool,
     is_in_doubt: bool,
     deadline: u64,
     connection: Option<Connection>,
@@ -70,6 +80,8 @@ struct Connection {
     session: SessionId,
     /// When the last thing arrives that was sent on it.
     arrives_at: u64,
+    /// The serial of the tagged request.
+    serial: u64,
     has_sent_tag: bool,
 }
 
@@ -80,7 +92,10 @@ impl Counters {
         let is_on = settings.mode == Mode::Recoverable
             && settings.scheme.is_none()
             && random.per_mille(600);
-        let clients = (0..CLIENTS * usize::from(is_on)).map(|_| Client {
+        let has_handle =
+            settings.first_format_level_max >= FormatLevel::PROCEDURES || random.per_mille(600);
+        let count = CLIENTS + HANDLE_CLIENTS * usize::from(has_handle);
+        let clients = (0..count * usize::from(is_on)).map(|_| Client {
             home: random.below(settings.size as u64) as usize,
             ids: WriteIds::new(random.number()),
             call: None,
@@ -93,11 +108,17 @@ impl Counters {
             writes: 0,
             keyed: None,
             expected: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+            shared: None,
         }
     }
 
     fn send(&mut self, connection: &mut Connection, now: u64, input: Input) {
         connection.arrives_at = connection.arrives_at.max(now);
+        if let Some(shared) = (self.shared.as_mut()).filter(|it| it.session == connection.session) {
+            shared.arrives_at = shared.arrives_at.max(connection.arrives_at);
+            connection.arrives_at = shared.arrives_at;
+        }
         (self.in_flight).push((connection.arrives_at, connection.node, input));
     }
 
@@ -112,12 +133,27 @@ impl Counters {
     }
 
     fn disconnect(&mut self, call: &mut Call, now: u64) {
-        if let Some(mut connection) = call.connection.take() {
-            let session = connection.session;
-            let late = now + self.random.one_of(&[0, 0, 0, 10, 100]);
-            self.send(&mut connection, late, Input::SessionClosed { session });
+        if let Some(connection) = call.connection.take() {
+            self.close(connection, now);
         }
         call.acts_at = now + self.random.between(1, 15);
+    }
+
+    /// Closes a session. The other calls in it get no response.
+    fn close(&mut self, mut connection: Connection, now: u64) {
+        let session = connection.session;
+        let late = now + self.random.one_of(&[0, 0, 0, 10, 100]);
+        self.send(&mut connection, late, Input::SessionClosed { session });
+        self.shared.take_if(|shared| shared.session == session);
+        for call in self.clients.iter_mut().filter_map(|it| it.call.as_mut()) {
+            if call
+                .connection
+                .take_if(|it| it.session == session)
+                .is_some()
+            {
+                (call.is_in_doubt, call.acts_at) = (true, now + self.random.between(1, 15));
+            }
+        }
     }
 
     fn expect(&mut self, write: &Write, value: i64) {
@@ -141,6 +177,12 @@ impl Cluster {
             let call = call.and_then(|call| self.continue_call(client, call));
             self.counters.clients[client].call = call;
         }
+        if !self.is_stormy
+            && self.counters.clients.iter().all(|it| it.call.is_none())
+            && let Some(shared) = self.counters.shared
+        {
+            self.counters.close(shared, now);
+        }
         let arrived = (self.counters.in_flight).extract_if(.., |(due, ..)| *due <= now);
         for (_, node, input) in arrived {
             if let Some(process) = &mut self.nodes[node].process {
@@ -156,6 +198,7 @@ impl Cluster {
     pub(super) fn counters_lose(&mut self, node: usize) {
         let counters = &mut self.counters;
         counters.in_flight.retain(|(_, to, _)| *to != node);
+        counters.shared.take_if(|shared| shared.node == node);
         for client in &mut counters.clients {
             let Some(call) = &mut client.call else {
                 continue;
@@ -179,19 +222,31 @@ impl Cluster {
             *ids = WriteIds::new(counters.random.number());
         }
         let replica = self.nodes[*home].process.as_ref()?.replica();
+        // A rejection takes no commit, so these calls would otherwise outnumber all others.
+        let is_futile = client >= CLIENTS && replica.format_level() < FormatLevel::PROCEDURES;
+        if is_futile && !counters.random.per_mille(20) {
+            return None;
+        }
         let duplicate = counters.keyed.filter(|_| counters.random.per_mille(250));
         counters.writes += 1;
         let leads = replica.serves_at().1;
-        let write =
-            duplicate.unwrap_or_else(|| Write::drawn(counters.writes, leads, &mut counters.random));
+        let write = if client >= CLIENTS {
+            Write::drawn_one_trip(counters.writes, &mut counters.random)
+        } else {
+            duplicate.unwrap_or_else(|| Write::drawn(counters.writes, leads, &mut counters.random))
+        };
+        let has_committed = |level| {
+            let consensus = replica.consensus();
+            replica.format_level() >= level && consensus.configuration_index <= consensus.commit
+        };
         if write.key().is_some() {
             counters.keyed = Some(write);
         }
         Some(Call {
             write,
             pending: (write.key()).map_or_else(|| ids.begin(), |key| ids.begin_with_key(key)),
-            is_recorded: replica.format_level() >= FormatLevel::WRITE_IDS
-                && replica.consensus().configuration_index <= replica.consensus().commit,
+            is_recorded: has_committed(FormatLevel::WRITE_IDS),
+            has_procedures: has_committed(FormatLevel::PROCEDURES),
             is_in_doubt: false,
             deadline,
             connection: None,
@@ -226,18 +281,40 @@ impl Cluster {
         } else {
             leader.filter(|_| random.per_mille(850)).unwrap_or(any)
         };
-        call.acts_at = now + random.one_of(&[5, 40, 150]);
+        // A timeout ends all calls in a shared session, so it is rarely short there.
+        let is_patient = call.write.is_one_trip() && random.per_mille(600);
+        call.acts_at = now
+            + if is_patient {
+                150
+            } else {
+                random.one_of(&[5, 40, 150])
+            };
+        if let Some(shared) = (counters.shared.as_mut()).filter(|_| call.write.is_one_trip()) {
+            shared.serial += 1;
+            let connection = *shared;
+            let mut others =
+                (counters.clients.iter()).filter_map(|it| it.call.as_ref()?.connection);
+            let is_concurrent = others.any(|other| other.session == connection.session);
+            self.tally.add(Kind::SessionShared, is_concurrent.into());
+            return self.send_attempt(client, call, connection, now);
+        }
         counters.sessions += 1;
         let mut connection = Connection {
             node,
             session: SessionId(counters.sessions),
             arrives_at: now,
+            serial: TAGGED,
             has_sent_tag: false,
         };
         let prelude = call.write.prelude(call.is_in_doubt);
         if prelude.is_none() && call.write.shape != Shape::Closure {
             // As over HTTP, where a late request opens its own session.
             connection.arrives_at += random.one_of(&[0, 0, 0, 0, 0, 2, 60, 250]);
+        }
+        if call.write.is_one_trip() {
+            // A session that opens late would delay all these clients for most of a seed.
+            connection.arrives_at = connection.arrives_at.min(now + 60);
+            counters.shared = Some(connection);
         }
         let open = Request::Open {
             database: DATABASES[0].into(),
@@ -282,14 +359,18 @@ impl Cluster {
         self.tally
             .add(Kind::WriteRetried, u64::from(call.is_in_doubt));
         to.has_sent_tag = true;
-        self.counters.ask(&mut to, due, TAGGED, request);
+        let serial = to.serial;
+        self.counters.ask(&mut to, due, serial, request);
         call.connection = Some(to);
     }
 
     pub(super) fn counter_answered(&mut self, id: RequestId, reply: Result<Reply>) {
         let connection_of = |client: &Client| client.call.as_ref()?.connection;
         let mut connections = self.counters.clients.iter().map(connection_of).enumerate();
-        let found = connections.find(|(_, at)| at.is_some_and(|at| at.session == id.session));
+        let is_asker = |at: Connection| {
+            at.session == id.session && (id.serial < TAGGED || id.serial == at.serial)
+        };
+        let found = connections.find(|(_, at)| at.is_some_and(is_asker));
         let Some((client, Some(connection))) = found.filter(|_| id.serial != OPEN) else {
             return;
         };
@@ -298,8 +379,11 @@ impl Cluster {
             let due = self.now + self.counters.random.one_of(&[0, 0, 0, 2, 60]);
             self.send_attempt(client, &mut call, connection, due);
         } else {
+            let keeps_session =
+                call.write.is_one_trip() && !reply.as_ref().is_err_and(Error::ends_session);
+            call.connection.take_if(|_| keeps_session);
             self.counters.disconnect(&mut call, self.now);
-            if id.serial == TAGGED && self.is_final(&mut call, reply) {
+            if id.serial == connection.serial && self.is_final(&mut call, reply) {
                 return call.pending.finish();
             }
         }
@@ -328,6 +412,7 @@ impl Cluster {
                 !call.is_recorded || write.shape == Shape::ChangesSession,
                 "{write:?} has an unknown outcome although the cluster records it"
             ),
+            reply if write.is_one_trip() => self.check_one_trip(call, reply),
             reply => {
                 if write.is_acknowledged_by(&reply) {
                     self.counters.expect(&write, 1);
@@ -345,7 +430,9 @@ impl Cluster {
         }
         self.settle("the increments", |cluster| {
             let counters = &cluster.counters;
-            counters.in_flight.is_empty() && counters.clients.iter().all(|at| at.call.is_none())
+            counters.in_flight.is_empty()
+                && counters.shared.is_none()
+                && counters.clients.iter().all(|at| at.call.is_none())
         });
         let mut expected = self.counters.expected.clone();
         for name in DATABASES {
@@ -360,5 +447,6 @@ impl Cluster {
         }
         expected.retain(|_, value| *value > 0);
         assert!(expected.is_empty(), "increments are lost: {expected:?}");
+        self.check_outputs();
     }
 }

@@ -36,6 +36,7 @@ mod operation;
 mod operators;
 mod oracle;
 mod pace;
+mod procedures;
 mod random;
 mod settings;
 mod snapshots;

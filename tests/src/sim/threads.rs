@@ -2,6 +2,7 @@
 //! the shard lends, and read what is committed while nobody else can lead.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ringlite::internals::sql::{BorrowedConnection, Reader, Returned, RunLimits, WorkerEvent};
 use ringlite::{Result, RowBatch};
@@ -11,6 +12,7 @@ use ringlite_types::{DatabaseId, Executed, Reply, RequestId, RowLimit, Source, W
 
 use super::clock::Clock;
 use super::databases::Databases;
+use super::procedures;
 use super::random::Random;
 
 /// The most that is read at once.
@@ -19,6 +21,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// The threads of a process.
 pub(super) struct Threads {
     writing: Vec<Writing>,
+    calling: Vec<Calling>,
     reading: Vec<Reading>,
     /// What is to be written once the turn has come.
     texts: BTreeMap<RequestId, String>,
@@ -42,6 +45,13 @@ struct Writing {
     has_run: bool,
 }
 
+/// A procedure that has its connection, and has not begun yet.
+struct Calling {
+    due: u64,
+    work: Work,
+    lent: BorrowedConnection,
+}
+
 /// A read whose leadership was looked at, and which has not begun yet.
 struct Reading {
     due: u64,
@@ -61,6 +71,7 @@ impl Default for Threads {
     fn default() -> Self {
         Self {
             writing: Vec::new(),
+            calling: Vec::new(),
             reading: Vec::new(),
             texts: BTreeMap::new(),
             tags: BTreeMap::new(),
@@ -89,7 +100,7 @@ pub(super) fn text_of(request: &Request) -> Option<&str> {
 
 impl Threads {
     pub(super) fn is_idle(&self) -> bool {
-        self.writing.is_empty() && self.reading.is_empty()
+        self.writing.is_empty() && self.calling.is_empty() && self.reading.is_empty()
     }
 
     /// The shard tells until when nobody else can lead, before anything leaves that could change
@@ -121,7 +132,7 @@ impl Threads {
         };
         if !text.starts_with("SELECT") {
             self.texts.insert(id, text);
-            return Some(Request::Sql(Work::Borrow));
+            return Some(Request::Sql(Work::Closure));
         }
         match database {
             Some(database) if self.is_alone(clock, now) => {
@@ -144,7 +155,7 @@ impl Threads {
     pub(super) fn lend_tagged(&mut self, id: RequestId, text: String, tag: WriteTag) -> Request {
         self.texts.insert(id, text);
         self.tags.insert(id, tag);
-        Request::Sql(Work::Borrow)
+        Request::Sql(Work::Closure)
     }
 
     /// Where the shard finds what comes back.
@@ -152,17 +163,42 @@ impl Threads {
         self.back.0.clone()
     }
 
-    /// The turn of a request has come.
-    pub(super) fn lent(&mut self, id: RequestId, lent: BorrowedConnection, due: u64) {
-        let text = self.texts.remove(&id).expect("what is to be written");
-        self.writing.push(Writing {
+    /// A closure or a procedure has got its connection, and begins at `due`.
+    pub(super) fn lent(&mut self, id: RequestId, work: Work, lent: BorrowedConnection, due: u64) {
+        if work == Work::Closure {
+            let writing = self.closure(id, lent, due);
+            self.writing.push(writing);
+        } else {
+            self.calling.push(Calling { due, work, lent });
+        }
+    }
+
+    /// Runs a closure or a procedure to its end, while the event loop waits for it.
+    pub(super) fn run_awaited(
+        &mut self,
+        id: RequestId,
+        work: &Work,
+        mut lent: BorrowedConnection,
+    ) -> Returned {
+        let expected = lent.expect_return();
+        if *work == Work::Closure {
+            let mut writing = self.closure(id, lent, 0);
+            while self.advance(&mut writing) {}
+        } else {
+            procedures::call(work, lent);
+        }
+        expected.wait(Duration::ZERO).expect("it has returned")
+    }
+
+    fn closure(&mut self, id: RequestId, lent: BorrowedConnection, due: u64) -> Writing {
+        Writing {
             due,
             id,
-            text,
+            text: self.texts.remove(&id).expect("what is to be written"),
             lent,
             has_begun: false,
             has_run: false,
-        });
+        }
     }
 
     /// What the program hears of an answer of the shard.
@@ -181,27 +217,13 @@ impl Threads {
                 self.writing.push(writing);
                 continue;
             }
-            let value = match (writing.has_begun, writing.has_run) {
-                (false, _) => writing.lent.begin().map(|()| None),
-                (true, false) => run(&writing.lent, &writing.text).map(Some),
-                (true, true) => {
-                    let commits = matches!(self.values.get(&writing.id), Some(Ok(_)));
-                    if let Some(tag) = self.tags.remove(&writing.id) {
-                        writing.lent.set_tag(tag);
-                    }
-                    if let Err(error) = writing.lent.end(commits) {
-                        self.values.insert(writing.id, Err(error));
-                    }
-                    continue;
-                }
-            };
-            writing.has_run = writing.has_begun || value.is_err();
-            writing.has_begun = true;
-            if let Some(value) = value.transpose() {
-                self.values.insert(writing.id, value);
+            if self.advance(&mut writing) {
+                writing.due = now + random.one_of(&[0, 0, 0, 1, 4, 30, 150]);
+                self.writing.push(writing);
             }
-            writing.due = now + random.one_of(&[0, 0, 0, 1, 4, 30, 150]);
-            self.writing.push(writing);
+        }
+        for calling in self.calling.extract_if(.., |calling| calling.due <= now) {
+            procedures::call(&calling.work, calling.lent);
         }
         let back = self.back.1.try_iter();
         back.filter_map(|back| match back {
@@ -209,6 +231,30 @@ impl Threads {
             _ => None,
         })
         .collect()
+    }
+
+    /// Runs the next statement of a closure. Returns whether it has another.
+    fn advance(&mut self, writing: &mut Writing) -> bool {
+        let value = match (writing.has_begun, writing.has_run) {
+            (false, _) => writing.lent.begin().map(|()| None),
+            (true, false) => run(&writing.lent, &writing.text).map(Some),
+            (true, true) => {
+                let commits = matches!(self.values.get(&writing.id), Some(Ok(_)));
+                if let Some(tag) = self.tags.remove(&writing.id) {
+                    writing.lent.set_tag(tag);
+                }
+                if let Err(error) = writing.lent.end(commits) {
+                    self.values.insert(writing.id, Err(error));
+                }
+                return false;
+            }
+        };
+        writing.has_run = writing.has_begun || value.is_err();
+        writing.has_begun = true;
+        if let Some(value) = value.transpose() {
+            self.values.insert(writing.id, value);
+        }
+        true
     }
 
     /// Reads what is due.

@@ -2,11 +2,13 @@
 
 use ringlite::{Error, Result, Value};
 use ringlite_types::{
-    Batch, BatchStatement, BatchUse, Executed, Reply, RowLimit, StatementResult, Work,
+    Batch, BatchStatement, BatchUse, Executed, OUTPUT_BYTES_MAX, Reply, RowLimit, StatementResult,
+    Work,
 };
 use rusqlite::ffi;
 
 use crate::sim::operation::text;
+use crate::sim::procedures;
 use crate::sim::random::Random;
 
 /// The second one is attached to the first.
@@ -14,6 +16,7 @@ pub(super) const DATABASES: [&str; 2] = ["counters", "counters2"];
 
 pub(super) const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS counter (id INTEGER PRIMARY KEY, n INTEGER CHECK (n > 0));
+    CREATE TABLE IF NOT EXISTS output (id INTEGER PRIMARY KEY, data BLOB);
     CREATE TABLE IF NOT EXISTS filler (id INTEGER PRIMARY KEY, data BLOB);";
 
 const COUNTERS_MAX: i64 = 3;
@@ -39,6 +42,14 @@ pub(super) enum Shape {
     Transaction,
     /// A transaction on a lent connection.
     Closure,
+    /// A procedure that stores its output, which differs in each run.
+    Call,
+    /// The same, but it returns an error of the application.
+    RejectedCall,
+    /// Each statement must change one row, and the second one returns a stored output.
+    AtomicBatch,
+    /// The same, but its last statement must change two rows.
+    UnmetBatch,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +62,11 @@ pub(super) struct Write {
 
 fn increment(schema: &str, id: impl std::fmt::Display) -> String {
     format!("INSERT INTO {schema}.counter VALUES ({id}, 1) ON CONFLICT DO UPDATE SET n = n + 1")
+}
+
+/// Whether faults explain this error.
+pub(super) fn may_fail(error: &Error) -> bool {
+    error.is_retryable() || error.code() == ffi::SQLITE_FULL
 }
 
 impl Write {
@@ -83,6 +99,28 @@ impl Write {
         let keyed_per_mille = if is_batch { 700 } else { 250 };
         write.is_keyed = !write.is_transaction() && random.per_mille(keyed_per_mille);
         write
+    }
+
+    /// A call of a procedure, or an atomic batch.
+    pub(super) fn drawn_one_trip(number: i64, random: &mut Random) -> Self {
+        let shape = match random.below(10) {
+            0 => Shape::RejectedCall,
+            1 => Shape::UnmetBatch,
+            2..5 => Shape::AtomicBatch,
+            _ => Shape::Call,
+        };
+        Self {
+            shape,
+            first: number * COUNTERS_MAX,
+            is_keyed: false,
+        }
+    }
+
+    pub(super) fn is_one_trip(&self) -> bool {
+        matches!(
+            self.shape,
+            Shape::Call | Shape::RejectedCall | Shape::AtomicBatch | Shape::UnmetBatch
+        )
     }
 
     pub(super) fn key(&self) -> Option<[u8; 16]> {
@@ -127,8 +165,19 @@ impl Write {
                 format!("{a}; BEGIN; {other}; {c}; COMMIT; DELETE FROM other.filler")
             }
             Shape::ChangesSession => format!("PRAGMA recursive_triggers = 1; {a}; {b}; {c}"),
+            Shape::Call | Shape::RejectedCall => {
+                let is_large = self.first % 31 == 0;
+                let output = self.store_output(if is_large { OUTPUT_BYTES_MAX } else { 8 });
+                format!("{a}; {next}; {next}; {output}")
+            }
             _ => a,
         }
+    }
+
+    /// A statement that stores random bytes under the id of the first counter, and returns them.
+    fn store_output(&self, bytes: usize) -> String {
+        let id = self.first;
+        format!("REPLACE INTO output VALUES ({id}, randomblob({bytes})) RETURNING data")
     }
 
     /// The tagged request.
@@ -156,6 +205,25 @@ impl Write {
                     ..Batch::new(statements.into(), BatchUse::Execute)
                 })
             }
+            Shape::Call | Shape::RejectedCall => Work::Call {
+                name: match self.shape {
+                    Shape::Call => procedures::COMMIT.into(),
+                    _ => procedures::REJECT.into(),
+                },
+                input: self.sql().into_bytes().into(),
+            },
+            Shape::AtomicBatch | Shape::UnmetBatch => {
+                let [a, b, c] = [0, 1, 2].map(|step| increment("main", self.first + step));
+                let last = 1 + u64::from(self.shape == Shape::UnmetBatch);
+                let statements = [(a, 1), (self.store_output(8), 1), (b, 1), (c, last)];
+                Work::Batch(Batch::atomic(statements.map(|(sql, changes)| {
+                    let statement = BatchStatement {
+                        sql: sql.into(),
+                        ..BatchStatement::default()
+                    };
+                    (statement, Some(changes))
+                })))
+            }
             _ => Work::Execute(text(self.sql())),
         }
     }
@@ -166,7 +234,6 @@ impl Write {
             last_insert_rowid: self.counters().end - 1,
             changes: 1,
         };
-        let may_fail = |error: &Error| error.is_retryable() || error.code() == ffi::SQLITE_FULL;
         match (self.shape, reply) {
             (Shape::FailingScript, Err(error)) if error.is_constraint_violation() => {}
             (_, Err(error)) if may_fail(error) => return false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlite::internals::sql::{Paused, Resumed, Returned, RunLimits, Started};
 use ringlite_replica::request::MayWrite;
 use ringlite_replica::{Input, Offer};
-use ringlite_types::{RequestId, Work};
+use ringlite_types::{FormatLevel, RequestId, Work};
 
 use super::Node;
 use crate::sim::tally::Kind;
@@ -137,22 +137,18 @@ impl Node {
         let process = self.process.as_mut().expect("a running node");
         let leaves = self.threads.per_mille(self.leave_per_mille);
         process.databases.sql.set_limits(limits(leaves));
-        if work == Work::Borrow {
-            let back = process.program.give_back();
-            let input = match process.databases.sql.lend(request, &work, may_write, &back) {
-                Ok((lent, captures)) => {
-                    self.tally.count(Kind::BorrowedConnection);
-                    let writes = true;
-                    process
-                        .driver
-                        .answer(Input::MovedToWorker { request, writes });
-                    let due = now + self.threads.below(12);
-                    process.program.lent(request, lent, due);
-                    Input::Captured { captures }
-                }
-                Err(ran) => Input::Ran(*ran),
-            };
-            return process.driver.answer(input);
+        if work.is_one_trip_transaction() {
+            let level = process.replica().format_level();
+            assert!(level >= FormatLevel::PROCEDURES, "{work:?} at {level:?}");
+            if matches!(&work, Work::Recorded(it) if it.progress.is_some()) {
+                self.tally.count(match work.unrecorded() {
+                    Work::Call { .. } => Kind::ProcedureReplayed,
+                    _ => Kind::AtomicBatchReplayed,
+                });
+            }
+        }
+        if work.is_application_code() {
+            return self.lend(request, work, may_write, now);
         }
         let input = match process.databases.sql.start(request, work, may_write) {
             Started::Ran(ran) => Input::Ran(ran),
@@ -177,6 +173,32 @@ impl Node {
             }
         };
         process.driver.answer(input);
+    }
+
+    /// Lends a connection to a closure or a procedure, which may return it while the event loop
+    /// still waits.
+    fn lend(&mut self, request: RequestId, work: Work, may_write: MayWrite, now: u64) {
+        let process = self.process.as_mut().expect("a running node");
+        let (back, sql) = (process.program.give_back(), &mut process.databases.sql);
+        let (lent, captures) = match sql.lend(request, &work, may_write, &back) {
+            Ok(lent) => lent,
+            Err(ran) => return process.driver.answer(Input::Ran(*ran)),
+        };
+        self.tally.count(Kind::BorrowedConnection);
+        let (driver, writes) = (&mut process.driver, true);
+        driver.answer(Input::MovedToWorker { request, writes });
+        driver.answer(Input::Captured { captures });
+        let awaited_per_mille = if work == Work::Closure { 200 } else { 600 };
+        if self.threads.per_mille(awaited_per_mille) {
+            self.tally.count(Kind::ReturnAwaited);
+            let returned = process.program.run_awaited(request, &work, lent);
+            if let Some(ran) = sql.take_back(returned) {
+                driver.answer(Input::Ran(ran));
+            }
+        } else {
+            let due = now + self.threads.below(12);
+            process.program.lent(request, work, lent, due);
+        }
     }
 
     /// Another thread reads frames of a large transaction, and may fail.

@@ -208,7 +208,7 @@ impl SqlSession {
             return commit(self);
         };
         let counts = self.connection.executed_counts();
-        let progress = match output {
+        let progress = match output.filter(|_| !mutation!(OutputNotRecorded)) {
             Some(output) => progress::output(counts, output),
             None => progress::executed(counts),
         };

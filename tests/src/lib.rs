@@ -15,6 +15,7 @@ pub mod names;
 pub mod netns;
 pub mod nodes;
 pub mod oracle;
+pub mod procedures;
 pub mod process;
 pub mod progress;
 pub mod proxy;

@@ -1,11 +1,12 @@
 //! Transactions are atomic and strictly serialisable over dqlite's protocol, Hrana and rqlite's
-//! API, under cancellations, idle timeouts, kills and leadership transfers. Some have savepoints,
-//! an attached database or an idempotency key.
+//! API, and as batches and procedures, under cancellations, idle timeouts, kills and leadership
+//! transfers. Some have savepoints, an attached database or an idempotency key.
 //!
 //! `LIST_APPEND_ROUNDS` sets how often each fault happens. `LIST_APPEND_SEED` chooses the
 //! transactions, but not their timing.
 
 mod history;
+mod one_trip;
 mod protocols;
 
 use std::sync::Mutex;
@@ -22,11 +23,17 @@ use ringlite_tests::{process, scene};
 use self::history::{Element, Key, Lists, Outcome, Step, Transaction};
 use self::protocols::{Caller, Failure, Plan, Protocol};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const PROGRAM: &str = env!("CARGO_BIN_EXE_procedure-node");
 /// The first has the lists with even keys, and the second those with odd keys.
 const DATABASES: [&str; 2] = ["even", "odd"];
 const NODES: usize = 3;
-const PROTOCOLS: [Protocol; 3] = [Protocol::Dqlite, Protocol::Hrana, Protocol::Rqlite];
+const PROTOCOLS: [Protocol; 5] = [
+    Protocol::Dqlite,
+    Protocol::Hrana,
+    Protocol::Rqlite,
+    Protocol::Batch,
+    Protocol::Procedure,
+];
 const CLIENTS_PER_PROTOCOL: usize = 2;
 const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest pause between two cancellations while transactions commit.
@@ -64,8 +71,9 @@ impl Drop for EndOnDrop<'_> {
 impl Workload {
     fn plan(&self, protocol: Protocol, random: &mut Rng) -> (Vec<Step>, Plan) {
         let home = random.u64(..2);
-        // A transaction of rqlite's API begins before its first statement, and so cannot attach.
-        let attaches = !matches!(protocol, Protocol::Rqlite) && random.u8(..3) == 0;
+        // The other transactions begin before their first statement, and so cannot attach.
+        let attaches =
+            matches!(protocol, Protocol::Dqlite | Protocol::Hrana) && random.u8(..3) == 0;
         let plan_step = |number| {
             let first_key = self.last_element.load(SeqCst) / APPENDS_PER_KEY;
             let key = first_key + random.u64(..ACTIVE_KEYS);
@@ -89,7 +97,7 @@ impl Workload {
             steps.insert(start, (Step::Savepoint, "SAVEPOINT part".to_owned()));
         }
         let accepts_key = match protocol {
-            Protocol::Dqlite => false,
+            Protocol::Dqlite | Protocol::Batch | Protocol::Procedure => false,
             Protocol::Hrana => !attaches && !has_savepoint,
             Protocol::Rqlite => true,
         };

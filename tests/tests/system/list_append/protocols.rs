@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use ureq::Agent;
 
 use super::IDLE_TIMEOUT;
+use super::one_trip::Sessions;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const BEGINS: [&str; 5] = [
@@ -24,6 +25,8 @@ pub(super) enum Protocol {
     Dqlite,
     Hrana,
     Rqlite,
+    Batch,
+    Procedure,
 }
 
 /// A transaction, without the statements that begin and end it.
@@ -48,6 +51,7 @@ pub(super) struct Caller<'a> {
     addresses: &'a [String],
     pub(super) random: Rng,
     agent: Agent,
+    sessions: Sessions<'a>,
     /// Replaces the timeout of the next HTTP request.
     next_timeout: Option<Duration>,
     /// The first value of each statement that has succeeded, if that is a string.
@@ -70,6 +74,7 @@ impl<'a> Caller<'a> {
             addresses,
             random,
             agent: configuration.build().into(),
+            sessions: Sessions::new(addresses),
             next_timeout: None,
             results: Vec::new(),
         }
@@ -92,6 +97,7 @@ impl<'a> Caller<'a> {
                 Protocol::Dqlite => caller.over_dqlite(plan, &framed),
                 Protocol::Hrana => caller.over_hrana(plan, &framed),
                 Protocol::Rqlite => return caller.over_rqlite(plan),
+                Protocol::Batch | Protocol::Procedure => return caller.in_one_trip(protocol, plan),
             };
             caller.results.drain(..caller.results.len().min(prologue));
             result
@@ -235,6 +241,15 @@ impl<'a> Caller<'a> {
         }
     }
 
+    /// Some roll themselves back after their last statement.
+    fn in_one_trip(&mut self, protocol: Protocol, plan: &Plan) -> Result<(), Failure> {
+        let commits = self.random.u8(..8) > 0;
+        match protocol {
+            Protocol::Batch => self.sessions.batch(plan, commits, &mut self.results),
+            _ => self.sessions.call(plan, commits, &mut self.results),
+        }
+    }
+
     fn post(&mut self, plan: &Plan, path: &str, body: &Value) -> Result<Response, String> {
         let address = &self.addresses[self.random.usize(..self.addresses.len())];
         let request = self.agent.post(format!("http://{address}{path}"));
@@ -263,7 +278,7 @@ impl Plan {
 }
 
 impl Failure {
-    fn new(may_have_committed: bool, cause: String) -> Self {
+    pub(super) fn new(may_have_committed: bool, cause: String) -> Self {
         if may_have_committed {
             Self::Unknown(cause)
         } else {

@@ -41,6 +41,7 @@ mod isolation;
 mod job_leases;
 mod kill;
 mod large;
+mod large_outputs;
 mod leases;
 mod limits;
 mod links;

@@ -1,5 +1,5 @@
-//! The procedures of each simulated node. Their input is SQL text, and their output is the BLOB that
-//! its last statement returns.
+//! The procedures of each simulated node. Their input is SQL text, and their output is the BLOB
+//! that its last statement returns.
 
 use ringlite::internals::sql::{BorrowedConnection, Direct, Output};
 use ringlite::{Result, Value};

@@ -12,9 +12,10 @@ use crate::rows::Rows;
 ///
 /// ```no_run
 /// # async fn example(client: &mut ringlite::AsyncClient) -> Result<(), ringlite::BatchError> {
+/// let take = "UPDATE stock SET count = count - 1 WHERE item = ? AND count > 0";
 /// let mut batch = ringlite::Batch::new();
 /// batch
-///     .push_changing(1, "UPDATE stock SET count = count - 1 WHERE item = ? AND count > 0", ["tea"])
+///     .push_changing(1, take, ["tea"])
 ///     .push("INSERT INTO orders (item) VALUES (?) RETURNING id", ["tea"]);
 /// let results = client.batch(&batch).await?;
 /// # Ok(())
@@ -25,7 +26,7 @@ use crate::rows::Rows;
 /// `last_insert_rowid()` refers to its own statements.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    statements: Vec<(BatchStatement, Option<u64>)>,
+    statements: Vec<BatchStatement>,
     /// The first statement whose parameters do not match.
     error: Option<BatchError>,
 }
@@ -69,17 +70,12 @@ impl Batch {
 
     fn add(&mut self, rows: Option<u64>, sql: &str, parameters: impl Params) -> &mut Self {
         match parameters.into_given().and_then(|it| it.in_order_of(sql)) {
-            Ok(parameters) => {
-                let (sql, named) = (sql.into(), Vec::new());
-                self.statements.push((
-                    BatchStatement {
-                        sql,
-                        parameters,
-                        named,
-                    },
-                    rows,
-                ));
-            }
+            Ok(parameters) => self.statements.push(BatchStatement {
+                sql: sql.into(),
+                parameters,
+                named: Vec::new(),
+                required_changes: rows,
+            }),
             Err(error) => {
                 let index = Some(self.statements.len());
                 self.error.get_or_insert(BatchError { index, error });
@@ -98,7 +94,7 @@ impl Batch {
         if self.statements.is_empty() {
             return Ok(Vec::new());
         }
-        let batch = ringlite_types::Batch::atomic(self.statements.iter().cloned());
+        let batch = ringlite_types::Batch::atomic(self.statements.as_slice().into());
         BatchResult::all_of(send(Work::Batch(batch)).await?)
     }
 }

@@ -188,6 +188,7 @@ impl Session {
     }
 
     /// Returns for each statement the names of its columns and its rows, or else its counts.
+    #[expect(clippy::needless_pass_by_value, reason = "PyO3 extracts it")]
     fn batch<'py>(
         &self,
         py: Python<'py>,

@@ -232,6 +232,8 @@ pub struct BatchStatement {
     pub parameters: Vec<Value>,
     /// The named parameters, with names that have no prefix.
     pub named: Vec<(String, Value)>,
+    /// How many rows it must change. It fails otherwise.
+    pub required_changes: Option<u64>,
 }
 
 /// Statements that run in sequence, with none of another session between them.
@@ -246,8 +248,6 @@ pub struct Batch {
     pub is_transaction: bool,
     /// Whether they also cannot end that transaction, and leave nothing in the session.
     pub is_atomic: bool,
-    /// By position, how many rows a statement must change. It fails otherwise.
-    pub required_changes: Arc<[Option<u64>]>,
     /// Whether column names include their table.
     pub names_tables: bool,
     /// Their timeout, if it is shorter than the general one.
@@ -280,7 +280,6 @@ impl Batch {
             usage,
             is_transaction: false,
             is_atomic: false,
-            required_changes: Arc::default(),
             names_tables: false,
             time_max: None,
             keeps_transaction: false,
@@ -294,15 +293,13 @@ impl Batch {
         }
     }
 
-    /// Statements that commit together or not at all, each with the rows that it must change.
-    pub fn atomic(statements: impl IntoIterator<Item = (BatchStatement, Option<u64>)>) -> Self {
-        let (statements, required_changes): (Vec<_>, Vec<_>) = statements.into_iter().unzip();
+    /// Statements that commit together or not at all.
+    pub fn atomic(statements: Arc<[BatchStatement]>) -> Self {
         Self {
             is_transaction: true,
             is_atomic: true,
             is_standalone: true,
-            required_changes: required_changes.into(),
-            ..Self::new(statements.into(), BatchUse::Both)
+            ..Self::new(statements, BatchUse::Both)
         }
     }
 

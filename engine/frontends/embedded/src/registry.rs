@@ -61,7 +61,7 @@ impl Registry {
             .get(name)
             .ok_or_else(|| Error::no_procedure(name))?;
         catch_unwind(AssertUnwindSafe(|| body(tx, input))).unwrap_or_else(|_| {
-            // Its message may have data that the caller must not see. The panic hook has printed it.
+            // The caller must not see the data in its message. The panic hook has printed that.
             let what = format!("the procedure {name:?} has panicked, and was rolled back");
             Err(Error::misuse(ffi::SQLITE_ERROR, what))
         })

@@ -234,7 +234,7 @@ fn text(sql: String, parameters: Vec<Value>) -> Text {
         // With a NUL at its end, SQLite does not copy the rest of the text for each statement.
         sql: (sql + "\0").into(),
         parameters,
-        named: Vec::new(),
+        ..BatchStatement::default()
     };
     Text {
         statement,

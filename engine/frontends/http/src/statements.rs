@@ -126,6 +126,7 @@ impl Parser {
             sql: sql.ok_or(INVALID)?,
             parameters,
             named,
+            required_changes: None,
         })
     }
 

@@ -38,6 +38,10 @@ pub struct ExpectedReturn {
     is_filled: Condvar,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is on the heap, and mostly gets filled"
+)]
 enum Slot {
     Awaited,
     Filled(Returned),
@@ -97,7 +101,7 @@ impl BorrowedConnection {
         self.return_with(Outcome::Failed(error));
     }
 
-    /// Ends the transaction and the request. If it `commits`, it records `reply` for the write `id`.
+    /// Ends the transaction and the request. If it `commits`, it records `reply` as the write `id`.
     pub(crate) fn finish(self, reply: Result<Reply, Error>, commits: bool, id: Option<WriteId>) {
         // First, so that the shard cannot take it back after the commit, and report a rollback.
         let Some(mut session) = self.direct.take() else {

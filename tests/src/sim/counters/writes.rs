@@ -216,13 +216,12 @@ impl Write {
                 let [a, b, c] = [0, 1, 2].map(|step| increment("main", self.first + step));
                 let last = 1 + u64::from(self.shape == Shape::UnmetBatch);
                 let statements = [(a, 1), (self.store_output(8), 1), (b, 1), (c, last)];
-                Work::Batch(Batch::atomic(statements.map(|(sql, changes)| {
-                    let statement = BatchStatement {
-                        sql: sql.into(),
-                        ..BatchStatement::default()
-                    };
-                    (statement, Some(changes))
-                })))
+                let statements = statements.map(|(sql, changes)| BatchStatement {
+                    sql: sql.into(),
+                    required_changes: Some(changes),
+                    ..BatchStatement::default()
+                });
+                Work::Batch(Batch::atomic(statements.into()))
             }
             _ => Work::Execute(text(self.sql())),
         }

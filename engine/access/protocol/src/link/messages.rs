@@ -264,7 +264,8 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>, in_transaction: bool) -> Res
 
 fn put_batch(out: &mut Vec<u8>, batch: &Batch) -> Result<(), WireError> {
     put_u64(out, batch.statements.len() as u64);
-    for (statement, changes) in batch.statements.iter().zip(&*batch.required_changes) {
+    for statement in &*batch.statements {
+        let changes = statement.required_changes;
         // No statement changes that many rows, so this one still fails.
         put_u64(
             out,
@@ -288,14 +289,14 @@ fn read_batch(reader: &mut BodyReader<'_>) -> Result<Batch, WireError> {
         let sql = reader.counted_text("the SQL")?.into();
         let schema = u8::from(reader.u64("the schema of the parameters")? != 0);
         let parameters = &mut BodyReader::new(reader.blob("the parameters")?);
-        let statement = BatchStatement {
+        Ok(BatchStatement {
             sql,
             parameters: tuple::parameters(parameters, schema)?,
             named: Vec::new(),
-        };
-        Ok((statement, changes))
+            required_changes: changes,
+        })
     });
-    statements.collect::<Result<Vec<_>, _>>().map(Batch::atomic)
+    statements.collect::<Result<_, _>>().map(Batch::atomic)
 }
 
 fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, WireError> {

@@ -46,12 +46,12 @@ impl Connection {
         let convert = |(index, given): (usize, BatchStatement<'_>)| {
             let index = Some(index);
             check_count(given.text, &given.values).map_err(|error| BatchError { index, error })?;
-            let statement = ringlite_types::BatchStatement {
+            Ok(ringlite_types::BatchStatement {
                 sql: given.text.sql().into(),
                 parameters: given.values,
                 named: Vec::new(),
-            };
-            Ok((statement, given.required_changes))
+                required_changes: given.required_changes,
+            })
         };
         let statements = statements.into_iter().enumerate().map(convert);
         let statements = statements.collect::<Result<Vec<_>, BatchError>>()?;
@@ -59,7 +59,7 @@ impl Connection {
             return Ok(Vec::new());
         }
         self.end_stream(waiting);
-        let work = Work::Batch(Batch::atomic(statements));
+        let work = Work::Batch(Batch::atomic(statements.into()));
         let reply = self.send(false, |backend| backend.run(work, waiting))?;
         BatchResult::all_of(reply).map_err(|failed| BatchError {
             index: failed.index,

@@ -70,7 +70,7 @@ impl Prepared {
                     Arc::clone(sql)
                 },
                 parameters: arrange(text.parameters(), statement)?,
-                named: Vec::new(),
+                ..BatchStatement::default()
             }]),
             usage: match statement.want_rows {
                 Some(false) => BatchUse::Execute,

@@ -1,6 +1,6 @@
 //! The checks that an atomic batch adds to each of its statements.
 
-use ringlite_types::{Batch, CODE_CHANGES_DIFFER, Error, StatementResult};
+use ringlite_types::{Batch, BatchStatement, CODE_CHANGES_DIFFER, Error, StatementResult};
 use rusqlite::ffi;
 
 use super::SqlSession;
@@ -18,13 +18,13 @@ pub(super) fn check_control(batch: &Batch, statement: &Statement) -> Result<(), 
 }
 
 impl SqlSession {
-    /// The result of the batch's current statement, unless it has changed too few or too many rows.
+    /// The result of a statement, unless it has changed too few or too many rows.
     pub(super) fn require_changes(
         &self,
-        batch: &Batch,
+        statement: &BatchStatement,
         result: StatementResult,
     ) -> StatementResult {
-        let Some(&Some(required)) = batch.required_changes.get(batch.progress.answers.len()) else {
+        let Some(required) = statement.required_changes else {
             return result;
         };
         let changes = match &result {

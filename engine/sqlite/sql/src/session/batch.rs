@@ -132,7 +132,7 @@ impl SqlSession {
             let (begun, was_open) = (Instant::now(), self.in_transaction());
             let mut commits = self.connection.watch().commits.count();
             let mut answer = match self.run_statement(statement, batch, &mut commits) {
-                Ok(answer) => self.require_changes(batch, answer),
+                Ok(answer) => self.require_changes(statement, answer),
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
                 // The request was cancelled or has timed out, so the other statements do not run.
                 Err(Stop::Failed(error)) if error.is_interrupt() => {

@@ -13,7 +13,8 @@ use crate::counts;
 
 /// How many temporary objects are traced to their statements at a time.
 const OBJECTS_MAX: usize = 16;
-const SETTING_ADVICE: &str = "its batch or HTTP request, so send it in the same request as the statements that need it, before them";
+const SETTING_ADVICE: &str = "its batch or HTTP request, so send it in the same request as the \
+                              statements that need it, before them";
 
 impl SqlSession {
     /// Precedes each text of a batch.

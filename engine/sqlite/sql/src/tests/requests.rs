@@ -116,7 +116,7 @@ fn the_statement_whose_state_is_left_behind_fails() {
             is_transaction,
             ..request(texts)
         };
-        let found = failures(&mut sql, batch, "until the end of its HTTP request");
+        let found = failures(&mut sql, batch, "until the end of its batch or HTTP");
         assert_eq!(found, failed, "{texts:?}");
         assert_eq!(count(&mut sql, "log"), Value::Integer(rows), "{texts:?}");
     }

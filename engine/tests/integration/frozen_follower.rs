@@ -65,6 +65,8 @@ fn process() {
                 std::thread::sleep(Duration::from_millis(200));
                 println!("freezing");
                 signal("STOP", std::process::id());
+                // This thread may run on until the signal has reached all threads.
+                std::io::stdin().read_line(&mut String::new()).unwrap();
             }
             Ok(())
         });
@@ -91,6 +93,7 @@ fn it_loses_its_lock_and_its_queued_writes_which_run_once_when_it_returns() {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["frozen_follower::process", "--ignored", "--nocapture"]);
     command.env(ARGUMENTS, &arguments).stdout(Stdio::piped());
+    command.stdin(Stdio::piped());
     let mut follower = Process(command.spawn().unwrap());
     let mut lines = BufReader::new(follower.0.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().ends_with("freezing")));
@@ -98,6 +101,7 @@ fn it_loses_its_lock_and_its_queued_writes_which_run_once_when_it_returns() {
     let delete = || database.execute("DELETE FROM t", ()).unwrap().changes;
     assert_eq!(delete(), 0);
     signal("CONT", follower.0.id());
+    drop(follower.0.stdin.take());
     assert!(follower.0.wait().unwrap().success());
     assert_eq!(delete(), 1 + QUEUED);
 }

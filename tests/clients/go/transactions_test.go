@@ -156,7 +156,7 @@ func TestWritersQueueAndAllSucceed(t *testing.T) {
 }
 
 // Code 5 says that nothing was done. Who holds the turn is not harmed by those that wait.
-func TestAWriteBehindAnIdleTransactionIsToldThatTheDatabaseIsBusy(t *testing.T) {
+func TestAWriteBehindAnActiveTransactionIsToldThatTheDatabaseIsBusy(t *testing.T) {
 	t.Parallel()
 	db := database(t)
 	run(t, db, "CREATE TABLE kept (x)")
@@ -166,8 +166,16 @@ func TestAWriteBehindAnIdleTransactionIsToldThatTheDatabaseIsBusy(t *testing.T) 
 	}
 	defer tx.Rollback()
 	run(t, tx, "INSERT INTO kept VALUES (1)")
-	_, err = db.Exec("INSERT INTO kept VALUES (2)")
-	refused(t, err, 5, "")
+	waiter := make(chan error, 1)
+	go func() {
+		_, err := db.Exec("INSERT INTO kept VALUES (2)")
+		waiter <- err
+	}()
+	for len(waiter) == 0 {
+		run(t, tx, "UPDATE kept SET x = 1")
+		time.Sleep(100 * time.Millisecond)
+	}
+	refused(t, <-waiter, 5, "")
 	if err := tx.Commit(); err != nil {
 		t.Error(err)
 	}

@@ -21,7 +21,7 @@ const SUM: &str = "SELECT sum(balance) FROM accounts";
 
 /// How long a request waits for the write lock, and a transaction may idle with it.
 const WAIT_LIMIT: Duration = Duration::from_secs(5);
-const IDLE_LIMIT: Duration = Duration::from_secs(10);
+const IDLE_LIMIT: Duration = Duration::from_secs(4);
 
 /// The SQLite result codes that clients are promised.
 const BUSY: u64 = 5;
@@ -279,12 +279,18 @@ fn a_client_that_idles_with_the_write_lock_is_rolled_back_and_told() {
     idle.execute("BEGIN", &[]).unwrap();
     note(&mut idle, 0, 0).unwrap();
     let start = Instant::now();
-    // Each limit is over before the next one, however long what follows takes.
     let early_slack = Duration::from_millis(1_500);
-    let late_slack = IDLE_LIMIT - WAIT_LIMIT;
+    let late_slack = Duration::from_secs(5);
 
-    // A writer waits for five seconds, and is then told that it has changed nothing.
-    let error = note(&mut early, 1, 0).unwrap_err();
+    // Behind an active transaction, a writer waits, and is then told that it has changed nothing.
+    let error = thread::scope(|scope| {
+        let waiter = scope.spawn(|| note(&mut early, 1, 0));
+        while !waiter.is_finished() {
+            note(&mut idle, 0, 0).unwrap();
+            thread::sleep(Duration::from_millis(100));
+        }
+        waiter.join().unwrap().unwrap_err()
+    });
     let waited = start.elapsed();
     assert!(
         waited > WAIT_LIMIT - early_slack && waited < WAIT_LIMIT + late_slack,
@@ -301,8 +307,9 @@ fn a_client_that_idles_with_the_write_lock_is_rolled_back_and_told() {
     assert!(!message.contains("database is locked"), "{message}");
     assert_eq!(scene::integer(&mut reader, SUM), ACCOUNTS * BALANCE);
 
-    // One that comes later goes on once the idle transaction is rolled back.
-    thread::sleep((IDLE_LIMIT - WAIT_LIMIT) / 2);
+    // Once the transaction idles, it is rolled back before a writer's wait is over.
+    note(&mut idle, 0, 0).unwrap();
+    let start = Instant::now();
     note(&mut late, 2, 0).unwrap();
     let waited = start.elapsed();
     assert!(

@@ -59,6 +59,8 @@ fn code(error: &ClientError) -> u64 {
 fn read_all(node: &LoneNode) -> Result<Vec<Vec<Value>>, ClientError> {
     let mut client = node.client()?;
     client.open(ROTTEN)?;
+    // A pooled connection would answer from its page cache.
+    client.execute("PRAGMA shrink_memory", &[])?;
     let mut rows = client.query("SELECT a, b FROM t NOT INDEXED", &[])?.rows;
     let by_index = "SELECT b FROM t INDEXED BY i WHERE b > ''";
     rows.extend(client.query(by_index, &[])?.rows);

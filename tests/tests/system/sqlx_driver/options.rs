@@ -48,8 +48,15 @@ fn options_take_effect() {
             .connect()
             .await;
         let started = Instant::now();
-        // It may also succeed, once the idle transaction is rolled back after 10 s.
-        drop(second.unwrap().execute("DELETE FROM t").await);
+        let waiter = std::thread::spawn(|| {
+            block_on(async { second.unwrap().execute("DELETE FROM t").await.unwrap_err() })
+        });
+        // An idle transaction would be rolled back.
+        while !waiter.is_finished() {
+            first.execute("DELETE FROM t").await.unwrap();
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        waiter.join().unwrap();
         assert!(
             started.elapsed() > Duration::from_millis(5_500),
             "the default is 5 s"

@@ -22,8 +22,8 @@ use crate::rows::Rows;
 /// # }
 /// ```
 ///
-/// It runs with the PRAGMAs of its handle, but in another session: it sees no temporary tables, and
-/// `last_insert_rowid()` refers to its own statements.
+/// It runs with the PRAGMAs of its handle, but in another session. So `last_insert_rowid()` refers
+/// to its own statements, and a handle that has temporary objects or has run `ATTACH` rejects it.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     statements: Vec<BatchStatement>,

@@ -7,6 +7,7 @@ use ringlite_types::{Error, OUTPUT_BYTES_MAX, Work};
 use rusqlite::ffi;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_value::Value;
 
 /// The name and the types of a procedure: a transaction that runs on the leader, wherever it is
 /// called. Declare it once as a constant, so that a wrong name or type does not compile.
@@ -30,6 +31,7 @@ use serde::de::DeserializeOwned;
 ///
 /// Values travel as MessagePack, with the names of their fields, so two versions of an application
 /// can share a procedure by serde's rules. The encoded output or error is limited to 16 KiB.
+/// `Some(None)` and `Some(())` are rejected, because they would arrive as `None`.
 pub struct Procedure<Input, Output, Rejection = ()> {
     name: &'static str,
     types: PhantomData<fn(Input) -> Result<Output, Rejection>>,
@@ -65,7 +67,7 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
     where
         Input: Serialize,
     {
-        let input = rmp_serde::to_vec_named(input);
+        let input = encode(input);
         let input = input.map_err(|error| self.mismatch("cannot encode its input", &error))?;
         let (name, input) = (self.name.into(), input.into());
         Ok(Work::Call { name, input })
@@ -83,7 +85,7 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
         Output: Serialize,
         Rejection: Serialize,
     {
-        let bytes = rmp_serde::to_vec_named(result);
+        let bytes = encode(result);
         let bytes = bytes.map_err(|error| self.mismatch("cannot encode its result", &error))?;
         if bytes.len() > OUTPUT_BYTES_MAX {
             let what = format!(
@@ -111,6 +113,27 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
     fn mismatch(self, what: &str, error: &dyn fmt::Display) -> Error {
         let what = format!("the procedure {:?} {what}: {error}", self.name);
         Error::misuse(ffi::SQLITE_MISMATCH, what)
+    }
+}
+
+fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
+    const NIL: u8 = 0xc0;
+    let bytes = rmp_serde::to_vec_named(value).map_err(|error| error.to_string())?;
+    if bytes.contains(&NIL) && serde_value::to_value(value).is_ok_and(|it| loses_some(&it, false)) {
+        return Err("Some(None) and Some(()) would arrive as None: use an enum or a bool".into());
+    }
+    Ok(bytes)
+}
+
+/// Whether a value has a `Some` whose content is encoded like `None`.
+fn loses_some(value: &Value, is_in_some: bool) -> bool {
+    match value {
+        Value::Unit | Value::Option(None) => is_in_some,
+        Value::Option(Some(content)) => loses_some(content, true),
+        Value::Newtype(content) => loses_some(content, is_in_some),
+        Value::Seq(items) => items.iter().any(|item| loses_some(item, false)),
+        Value::Map(map) => (map.keys().chain(map.values())).any(|item| loses_some(item, false)),
+        _ => false,
     }
 }
 

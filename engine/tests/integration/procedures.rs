@@ -185,6 +185,22 @@ fn a_node_whose_leader_lacks_the_procedure_runs_its_own() {
 }
 
 #[test]
+fn a_value_that_would_change_on_its_way_is_rejected() {
+    const WRAP: Procedure<Vec<Option<Option<u8>>>, Option<Option<u8>>, Declined> =
+        Procedure::new("wrap");
+    let node = Node::temporary_with(|it| it.procedure(WRAP, |_, all| Ok(Some(all[0].flatten()))));
+    let node = node.unwrap();
+    let database = node.database("app").unwrap();
+    assert_eq!(
+        database.call(WRAP, &vec![Some(Some(192)), None]),
+        Ok(Some(Some(192)))
+    );
+    for input in [vec![Some(Some(1)), Some(None)], vec![None]] {
+        assert_eq!(code(database.call(WRAP, &input)), ffi::SQLITE_MISMATCH);
+    }
+}
+
+#[test]
 fn two_procedures_cannot_have_one_name() {
     let directory = tempfile::tempdir().unwrap();
     let builder = with_order(1, with_order(1, Node::builder(directory.path())));

@@ -266,6 +266,20 @@ fn a_transaction_that_runs_at_its_deadline_is_rolled_back() {
 }
 
 #[test]
+fn an_idle_transaction_loses_the_write_lock_at_its_deadline() {
+    let cluster = Cluster::start_each(|_, it| patient(it).busy_timeout(Duration::from_secs(60)));
+    for node in [cluster.leader(), cluster.followers()[0]] {
+        let database = node.database("app").unwrap();
+        let urgent = database.with_deadline(Instant::now() + Duration::from_millis(500));
+        // A slow machine may miss the deadline here already.
+        let idle = urgent.begin().inspect(|it| drop(it.execute(INSERT, [1])));
+        database.execute(INSERT, [2]).unwrap();
+        assert!(idle.and_then(ringlite::OpenTransaction::commit).is_err());
+        assert!(!numbers(&database).contains(&1));
+    }
+}
+
+#[test]
 fn a_slow_read_delays_no_call_of_a_clone() {
     let (_node, database) = start(|it| it.statement_timeout(Duration::ZERO));
     let clone = database.clone();

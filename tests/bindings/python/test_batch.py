@@ -59,6 +59,12 @@ def test_an_open_transaction_is_left_alone(db: ringlite.Connection) -> None:
     assert ids(db) == [1]
 
 
+def test_a_temporary_table_is_not_mistaken_for_a_permanent_one(db: ringlite.Connection) -> None:
+    db.execute("CREATE TEMP TABLE t (id, name)")
+    with pytest.raises(ringlite.ProgrammingError, match="temporary objects"):
+        db.batch([(INSERT, (1, "tea"))])
+
+
 def test_converters_apply(db: ringlite.Connection, connect: Connect) -> None:
     db.close()
     day = datetime.date(2027, 1, 8)

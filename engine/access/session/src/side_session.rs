@@ -1,7 +1,7 @@
 //! The second session of a handle, in which its procedures and batches run.
 //!
 //! They are transactions of their own. They neither wait for the handle's statements, nor see or
-//! change its counts and temporary tables. Only its PRAGMAs apply.
+//! change its counts. Only its PRAGMAs apply.
 
 use std::sync::{Arc, Mutex};
 
@@ -37,11 +37,16 @@ impl<S: ExclusiveSession> SideSession<S> {
     /// The session for the next transaction of `owner`. `fork` creates one with these PRAGMAs.
     ///
     /// # Errors
-    /// The owner has a transaction, for whose write lock the new one might wait.
+    /// The owner has a transaction, for whose write lock the new one might wait, or private state.
     pub fn get(&self, owner: &S, fork: impl FnOnce(Settings) -> S) -> Result<Arc<S>> {
         if owner.in_transaction() {
             let what = "a batch or a procedure is a transaction of its own: commit or roll back \
                         the open one first";
+            return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
+        }
+        if owner.calls().has_private_state() {
+            let what = "a batch or a procedure would not see this session's temporary objects and \
+                        attached databases: use a transaction, or another session";
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
         let (settings, mut side) = (owner.calls().settings_for_transaction(), lock(&self.0));

@@ -12,7 +12,7 @@ use ringlite_sql::reader;
 use ringlite_syntax::statement_text::starts_as_query;
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{
-    LogIndex, RESULT_BYTES_MAX, Reply, Result, RowBatch, RowLimit, Source, Value, Work,
+    Error, LogIndex, RESULT_BYTES_MAX, Reply, Result, RowBatch, RowLimit, Source, Value, Work,
 };
 
 use crate::closures::Connection;
@@ -209,7 +209,8 @@ impl NodeSession {
         index: Option<LogIndex>,
     ) -> Result<Option<Arc<ReadDatabase>>> {
         let copy = self.shard().current_copy(self.database(), index);
-        self.shard().readers.prepare(self.local.id, copy).await
+        let prepared = self.until_deadline(self.shard().readers.prepare(self.local.id, copy));
+        prepared.await.unwrap_or_else(|| Err(Error::interrupted()))
     }
 
     /// Whether the result of a statement can depend on the session's state.

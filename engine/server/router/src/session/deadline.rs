@@ -29,7 +29,12 @@ impl NodeSession {
     pub(super) fn set_alarm(&mut self) {
         self.alarm = self.scope.deadline.map(|deadline| {
             let calls = self.interrupt_handle();
-            (self.shard().handle.link).set_alarm(deadline, move || calls.interrupt())
+            (self.shard().handle.link).set_alarm(deadline, move || {
+                calls.interrupt();
+                // An idle transaction can no longer commit, and must not keep the write lock.
+                calls.local.upgrade().inspect(|local| local.close());
+                calls.remote.upgrade().inspect(|remote| remote.close());
+            })
         });
     }
 

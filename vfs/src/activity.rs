@@ -18,6 +18,10 @@ pub(crate) struct Activity {
     pub(crate) companion: OnceCell<Arc<dyn Companion>>,
     /// If the connection is a [scout](crate::scout): how many more pages it may read.
     pub(crate) scout_reads: Cell<Option<u32>>,
+    /// The committed frames that its read transaction sees, including its own commits.
+    pub(crate) visible_frames: Cell<u32>,
+    /// The first and the highest frame that its write transaction has written.
+    pub(crate) written_frames: Cell<Option<(u32, u32)>>,
     /// Counted since the start of the transaction or the last progress report.
     pages_read: Cell<u32>,
     pages_written: Cell<u32>,

@@ -86,19 +86,12 @@ impl Database {
             epoch.schema.announce(cookie, epoch.position(max_frame));
             epoch.schema.commit(cookie);
         }
-        let numbers = staged.iter().flat_map(Staged::numbers);
-        let numbers = numbers.chain(pages.iter().map(|(number, _)| *number));
-        let numbers = numbers.chain(patches.iter().map(|(number, _)| *number));
-        epoch.live.index.append(live.max_frame() + 1, numbers);
         let (spill, ahead) = staged.map_or((None, Vec::new()), |at| (at.spill, at.in_memory));
         let all = ahead.iter().chain(&*pages);
         let appended = epoch
             .frames
             .replace_after(live.max_frame() as usize, spill, all);
-        let before_patches = max_frame - patches.len() as u32;
-        let base_of = |number| epoch.live.index.find(number, before_patches);
-        let patches = patches.iter().map(|(at, patch)| (*at, patch, base_of(*at)));
-        let appended = appended.and_then(|()| epoch.frames.append_patches(patches));
+        let appended = appended.and_then(|()| epoch.frames.commit_patches(patches));
         appended.map_err(|fault| inner.ended(fault))?;
         let header = live.next_commit(max_frame, page_count);
         epoch.live.index.publish(&header);

@@ -36,7 +36,7 @@ impl Database {
         let resolved = lock(&inner.history).resolve(at);
         let max_frame = resolved.map_or(0, |at| at.position.frame);
         let epoch = inner.epoch();
-        let frame = epoch.live.index.find(number, max_frame);
+        let frame = epoch.frames.find(number, max_frame);
         let in_file = || inner.file.unchecked_page(number, reach);
         inner.page_within(&epoch, (number, frame), reach, in_file)
     }
@@ -66,7 +66,7 @@ impl DatabaseInner {
             if number.0 > before.page_count() {
                 return None;
             }
-            let previous = epoch.live.index.find(number, frame - 1);
+            let previous = epoch.frames.find(number, frame - 1);
             if previous > Some(before.max_frame()) {
                 return None;
             }

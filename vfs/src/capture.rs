@@ -50,9 +50,12 @@ impl DatabaseInner {
         let (sent_up_to, digest_change) =
             (activity.sent_up_to.take(), activity.digest_change.take());
         let (header, cookie) = (epoch.live.index.live_header(), activity.cookie.take());
-        // Frames above the last committed one were spilled by a transaction that rolled back. They
-        // would otherwise stay in memory until a commit of that size overwrites them.
-        epoch.frames.truncate(header.max_frame());
+        if let Some((first, last)) = activity.written_frames.take() {
+            // In this order, so that a reader finds each frame in one of the two indexes.
+            epoch.frames.end_at(header.max_frame());
+            epoch.live.index.clear(first..=last);
+            activity.visible_frames.set(header.max_frame());
+        }
         let mut history = lock(&self.history);
         if epoch.is_dead() {
             // A rollback has already discarded this commit.

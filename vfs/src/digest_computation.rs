@@ -109,7 +109,7 @@ impl DatabaseInner {
         let replaced = replaced.filter(|number| number.0 <= pages_before);
         let removed = (page_count + 1..=pages_before).map(PageNumber);
         let old = replaced.chain(removed);
-        let old = old.map(|number| (number, epoch.live.index.find(number, committed)));
+        let old = old.map(|number| (number, epoch.frames.find(number, committed)));
         self.read_checksums(epoch, old, |number, checksum| {
             change -= self.term(number, checksum);
         })?;

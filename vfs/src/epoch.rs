@@ -55,11 +55,11 @@ impl Epoch {
         Epoch {
             generation: AtomicU64::new(generation),
             live: View {
-                index: self.live.index.copy_up_to(header),
+                index: self.live.index.succeed(header),
                 locks: self.live.locks.succeed(),
             },
             committed: View {
-                index: self.live.index.copy_up_to(header),
+                index: self.live.index.succeed(header),
                 locks: self.committed.locks.succeed(),
             },
             frames: FrameStore::new(page_size, frames),
@@ -83,9 +83,6 @@ impl Epoch {
     /// holds every slot of both views.
     pub(crate) fn restart(&self, generation: u64) {
         let removed = self.live.index.backfilled();
-        let last = self.live.index.live_max_frame();
-        let numbers = self.frames.numbers(removed + 1, last);
-        let numbers = numbers.expect("committed frames are in the store of the current epoch");
         self.schema.restart(self.position(removed), generation);
         self.generation.store(generation, Ordering::Release);
         self.frames.restart();
@@ -94,7 +91,6 @@ impl Epoch {
             let frames = header.max_frame() - removed;
             // An abandoned checkpoint may have written some of the remaining frames.
             let attempted = index.backfill_attempted().saturating_sub(removed);
-            index.append(1, numbers[..frames as usize].iter().copied());
             index.restart(&header.ending_at(frames));
             index.set_backfill_attempted(attempted);
         }
@@ -111,14 +107,9 @@ impl Epoch {
     /// Advances the committed view to the commit of `header`, unless it is already there. The
     /// caller holds `maintenance`, and the epoch is alive.
     pub(crate) fn show_committed(&self, header: &IndexHeader) {
-        let shown = self.committed.index.live_max_frame();
-        if header.max_frame() <= shown {
-            return;
+        if header.max_frame() > self.committed.index.live_max_frame() {
+            self.committed.advance(header);
         }
-        let numbers = self.frames.numbers(shown + 1, header.max_frame());
-        // Continuing without them would show readers stale pages.
-        let numbers = numbers.expect("committed frames are in the store of the current epoch");
-        self.committed.advance(header, &numbers);
     }
 
     /// The newest frame up to `wanted` that is not above any read transaction's snapshot: see

@@ -259,12 +259,12 @@ unsafe extern "C" fn shm_map(
     file: *mut ffi::sqlite3_file,
     region: c_int,
     bytes: c_int,
-    extend: c_int,
+    _extend: c_int,
     address: *mut *mut c_void,
 ) -> c_int {
     guarded(ffi::SQLITE_IOERR_SHMMAP, || {
         // SAFETY: SQLite passes an open main file.
-        let mapped = unsafe { handle_of::<MainHandle>(file) }.map(region, bytes, extend != 0);
+        let mapped = unsafe { handle_of::<MainHandle>(file) }.map(region, bytes);
         // SAFETY: SQLite passes a valid pointer for the address.
         unsafe { *address = mapped.unwrap_or(std::ptr::null_mut()) };
         mapped.err().unwrap_or(ffi::SQLITE_OK)

@@ -11,9 +11,10 @@
 //! before a commit (`walRewriteChecksums`). It then gets zeros for spilled images, to avoid reading
 //! them all back from disk.
 
+mod page_index;
 mod patched;
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
 use crate::page::{Page, PageNumber, PageSize};
 use crate::patch::Patch;
@@ -21,6 +22,7 @@ use crate::spill::{Slot, Spill, SpilledFrame};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::{read_lock, write_lock};
+use page_index::PageIndex;
 use patched::{PatchMemory, Patched};
 
 /// The bytes before the first frame (walformat.html, section 3.1).
@@ -144,6 +146,7 @@ pub(crate) struct Frames {
     length: usize,
     /// The number of frames in [`Extent::Checkpointed`].
     checkpointed: usize,
+    index: PageIndex,
     pruned: Pruned,
     /// The index of each page's newest frame in memory at or below the horizon.
     newest_at_horizon: HashMap<PageNumber, usize>,
@@ -158,8 +161,9 @@ impl Frames {
             extents: Vec::new(),
             length: 0,
             checkpointed: 0,
+            index: PageIndex::default(),
             pruned: Pruned::default(),
-            newest_at_horizon: HashMap::new(),
+            newest_at_horizon: HashMap::default(),
             patches: PatchMemory::default(),
         }
     }
@@ -173,6 +177,7 @@ impl Frames {
             length >= self.pruned.horizon as usize,
             "the WAL is truncated below its horizon"
         );
+        self.index.truncate(length as u32);
         for (first, extent) in &self.extents {
             if let Extent::InMemory(frames) = extent {
                 let removed = frames.iter().skip(length.saturating_sub(*first));
@@ -297,6 +302,7 @@ impl Frames {
         let checkpointed = (self.checkpointed, Extent::Checkpointed(numbers));
         let _extents = self.extents.splice(range, [checkpointed]).collect();
         self.checkpointed = count;
+        self.index.release(count as u32);
         self.pruned.horizon = self.pruned.horizon.max(count as u32);
         self.newest_at_horizon.retain(|_, index| *index >= count);
         self.patches.forget_first(count, 0);
@@ -311,9 +317,18 @@ impl Frames {
         for index in firsts.chain(self.newest_at_horizon.values_mut()) {
             *index -= count;
         }
+        self.index.restart();
         self.length -= count;
         self.pruned.horizon -= count as u32;
         self.patches.forget_first(count, count);
+    }
+
+    /// Adds all frames to the index.
+    fn commit(&mut self) {
+        for index in self.index.last() as usize..self.length {
+            let header = self.header(index).expect("it is below the length");
+            self.index.push(number_in(&header));
+        }
     }
 
     /// The number of frames that have an image or a patch in memory.
@@ -561,12 +576,28 @@ impl FrameStore {
         Ok(spill)
     }
 
-    /// Drops all frames above `max_frame`. They belong to transactions that rolled back.
-    pub(crate) fn truncate(&self, max_frame: u32) {
-        // There is almost never anything to truncate, and a read lock does not block readers.
-        if read_lock(&self.frames).length > max_frame as usize {
-            write_lock(&self.frames).truncate(max_frame as usize);
-        }
+    /// Makes the frames up to `max_frame` the committed ones, and drops the others, which belong to
+    /// a transaction that rolled back. The caller holds WRITE.
+    pub(crate) fn end_at(&self, max_frame: u32) {
+        let mut frames = write_lock(&self.frames);
+        frames.truncate(max_frame as usize);
+        frames.commit();
+    }
+
+    /// The newest committed frame of a page up to `last`, unless that is checkpointed.
+    pub(crate) fn find(&self, number: PageNumber, last: u32) -> Option<u32> {
+        read_lock(&self.frames).index.find(number, last)
+    }
+
+    /// The page of a frame.
+    pub(crate) fn number(&self, frame: u32) -> Result<PageNumber, FrameFault> {
+        Ok(number_in(&self.read_frames()?.header(frame as usize - 1)?))
+    }
+
+    /// The offset of a frame's image in the WAL file.
+    pub(crate) fn offset_of(&self, frame: u32) -> u64 {
+        let frames_bytes = u64::from(frame) * (FRAME_HEADER_BYTES + self.page_bytes) as u64;
+        WAL_HEADER_BYTES as u64 + frames_bytes - self.page_bytes as u64
     }
 
     /// Replaces all frames after the first `kept` with those of `spill`, followed by `pages`. The
@@ -652,12 +683,10 @@ impl FrameStore {
     /// The newest image of a page as of the frame `last`, or of the horizon if that is later.
     pub(crate) fn newest_image(&self, number: PageNumber, last: u32) -> Result<Image, FrameFault> {
         let frames = self.read_frames()?;
-        for index in (frames.checkpointed..last.max(frames.pruned.horizon) as usize).rev() {
-            if number_in(&frames.header(index)?) == number {
-                return frames.image(index);
-            }
+        match frames.index.find(number, last.max(frames.pruned.horizon)) {
+            Some(frame) => frames.image(frame as usize - 1),
+            None => Ok(Image::Checkpointed),
         }
-        Ok(Image::Checkpointed)
     }
 
     /// Drops the images after the frame `kept` that are superseded as of the committed frame

@@ -99,8 +99,7 @@ impl DatabaseInner {
         }
         let frames = before.header.max_frame();
         epoch.live.index.publish(&before.header);
-        epoch.live.index.forget_above(frames);
-        epoch.frames.truncate(frames);
+        epoch.frames.end_at(frames);
         history.committed = before.header;
         history.notes.retain(|(frame, _)| *frame <= frames);
         (history.digest_changes).retain(|(frame, _)| *frame <= frames);

@@ -207,13 +207,6 @@ impl Staged {
         written
     }
 
-    /// The page numbers of its frames, in order.
-    pub(crate) fn numbers(&self) -> impl Iterator<Item = PageNumber> {
-        let spilled = self.spill.iter().flat_map(|spill| &spill.frames);
-        let in_memory = self.in_memory.iter().map(|(number, _)| *number);
-        spilled.map(|frame| frame.number).chain(in_memory)
-    }
-
     /// How many frames it has.
     pub(crate) fn frames(&self) -> usize {
         self.spill.as_ref().map_or(0, |spill| spill.frames.len()) + self.in_memory.len()

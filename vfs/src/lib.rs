@@ -123,6 +123,7 @@ mod view;
 mod wal_handle;
 mod wal_index;
 mod wal_position;
+mod wal_read;
 
 pub use background::spawn_aside;
 pub use capture::{Base, Capture};

@@ -16,7 +16,7 @@ use crate::page::{Page, PageNumber};
 use crate::page_pool::PooledPage;
 use crate::sync::atomic::Ordering;
 use crate::view::{View, ViewKind};
-use crate::wal_index::REGION_BYTES;
+use crate::wal_index::{REGION_BYTES, empty_region_address};
 use crate::wal_position::WalPosition;
 
 /// The maximum number of regions of an index: enough for 2^32 frames.
@@ -114,10 +114,29 @@ impl MainHandle {
         self.exclusive.get() & 1 << WRITE != 0
     }
 
-    /// `xRead`.
+    /// The page, if a read covers exactly one.
+    fn page_at(&self, offset: u64, bytes: usize) -> Option<PageNumber> {
+        let page_bytes = self.database.page_size.as_usize();
+        let is_page = bytes == page_bytes && offset.is_multiple_of(page_bytes as u64);
+        let number = u32::try_from(offset / page_bytes as u64 + 1).ok();
+        number.filter(|_| is_page).map(PageNumber)
+    }
+
+    /// The frame that has a page in the snapshot of the open read transaction.
+    fn frame_of(&self, number: PageNumber) -> Option<u32> {
+        self.held_snapshot()?;
+        (self.epoch.frames).find(number, self.activity.visible_frames.get())
+    }
+
+    /// `xRead`. SQLite's index has no committed frames, so it requests their pages here too.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
         if !self.activity.reads(&self.epoch) {
             return ffi::SQLITE_IOERR_READ;
+        }
+        let in_wal = self.page_at(offset, into.len());
+        if let Some(frame) = in_wal.and_then(|number| self.frame_of(number)) {
+            let offset = self.epoch.frames.offset_of(frame);
+            return self.database.read_wal(&self.epoch, offset, into);
         }
         let found = self.read_file(offset, into);
         // Checked after the read, because the file may change as soon as the epoch has ended.
@@ -135,15 +154,13 @@ impl MainHandle {
     /// `xFetch`: a cached page of the file, which read-only connections use in place. `None` makes
     /// SQLite read the page instead, which also reports any error.
     pub(crate) fn fetch(&self, offset: u64, bytes: usize) -> Option<PooledPage> {
-        let page_bytes = self.database.page_size.as_usize();
-        let is_page = bytes == page_bytes && offset.is_multiple_of(page_bytes as u64);
-        if self.kind.get() != ViewKind::Committed || !is_page {
+        let number = self.page_at(offset, bytes)?;
+        if self.kind.get() != ViewKind::Committed || self.frame_of(number).is_some() {
             return None;
         }
-        let number = u32::try_from(offset / page_bytes as u64 + 1).ok()?;
-        let (page, count) = self.database.pooled_page(PageNumber(number)).ok()?;
+        let (page, count) = self.database.pooled_page(number).ok()?;
         // The epoch is checked afterwards, as in `read`.
-        (count == page_bytes && !self.epoch.is_dead()).then_some(page)
+        (count == bytes && !self.epoch.is_dead()).then_some(page)
     }
 
     /// Reads from the file, verifying whole pages. Returns how many bytes the file had.
@@ -190,19 +207,17 @@ impl MainHandle {
         self.database.page_one(&self.epoch, max_frame).ok()
     }
 
-    /// `xShmMap`. An existing region is returned whether or not `extend` is set.
-    pub(crate) fn map(
-        &self,
-        region: c_int,
-        bytes: c_int,
-        extend: bool,
-    ) -> Result<*mut c_void, c_int> {
+    /// `xShmMap`. Every region exists, since SQLite expects one for each committed frame.
+    pub(crate) fn map(&self, region: c_int, bytes: c_int) -> Result<*mut c_void, c_int> {
         let region = usize::try_from(region).unwrap_or(REGIONS_MAX);
         if self.epoch.is_dead() || region >= REGIONS_MAX || bytes != REGION_BYTES as c_int {
             return Err(ffi::SQLITE_IOERR_SHMMAP);
         }
         self.is_mapped.set(true);
-        Ok(self.view().index.region_address(region, extend))
+        Ok(match self.kind.get() {
+            ViewKind::Committed if region > 0 => empty_region_address(),
+            _ => self.view().index.region_address(region),
+        })
     }
 
     /// `xShmLock`. Unlocking always succeeds, even in an epoch that has ended.
@@ -234,7 +249,7 @@ impl MainHandle {
     }
 
     fn lock_shared(&self, slot: usize) -> c_int {
-        let bit = 1 << slot;
+        let (bit, frames_before) = (1 << slot, self.view().index.live_max_frame());
         if self.shared.get() & bit == 0 {
             if slot >= READ_FIRST && !self.holds_write_lock() {
                 // A read transaction begins. (A writer also takes a read slot, when its first frame
@@ -258,7 +273,10 @@ impl MainHandle {
             // equal, the header was live throughout, so this is its snapshot. If not, SQLite
             // retries. The WAL cannot restart between reading the two numbers, because a restart
             // needs this slot.
-            self.snapshot.set(Some(self.newest_position()));
+            let position = self.newest_position();
+            self.snapshot.set(Some(position));
+            // Either number may be that of a joint commit that is undone before SQLite compares.
+            (self.activity.visible_frames).set(position.frame.min(frames_before));
         }
         ffi::SQLITE_OK
     }

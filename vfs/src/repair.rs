@@ -221,8 +221,8 @@ impl Database {
         inner.file.resize(page_count)?;
         let (epoch, header) = (inner.epoch(), last.header.next_commit(0, page_count));
         self.inner.note_awake();
-        epoch.live.advance(&header, &[]);
-        epoch.committed.advance(&header, &[]);
+        epoch.live.advance(&header);
+        epoch.committed.advance(&header);
         let mut history = lock(&inner.history);
         history.committed = header;
         history.forget_uncaptured();

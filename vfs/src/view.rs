@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use crate::header::IndexHeader;
 use crate::locks::{LockTable, READ_FIRST, READ_SLOTS};
-use crate::page::PageNumber;
 use crate::sync::atomic::{Ordering, fence};
 use crate::wal_index::{READ_MARK_UNUSED, WalIndex};
 
@@ -42,14 +41,12 @@ impl View {
         }
     }
 
-    /// Advances to the commit of `header`. `numbers` are the pages of its frames after the current
-    /// end of this view. Calls must not overlap, and nothing else publishes in this view.
-    pub(crate) fn advance(&self, header: &IndexHeader, numbers: &[PageNumber]) {
+    /// Advances to the commit of `header`. Calls must not overlap, and nothing else publishes in
+    /// this view.
+    pub(crate) fn advance(&self, header: &IndexHeader) {
         // A reader that finds the header in the middle of this change waits for this slot. It is
         // never held for long: in the committed view only a scout takes it, and not during this.
         let _write = self.locks.take_write_for_vfs(Duration::ZERO);
-        let first_frame = self.index.live_max_frame() + 1;
-        self.index.append(first_frame, numbers.iter().copied());
         self.index.publish(header);
     }
 

@@ -12,7 +12,7 @@ use crate::activity::Activity;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::error::{VfsError, is_disk_full};
-use crate::frames::{Elsewhere, FrameFault, Part};
+use crate::frames::{FrameFault, Part};
 use crate::large::{LargeCommit, Refusal, Verdict};
 use crate::main_handle::MainHandle;
 use crate::schema_version::Cookie;
@@ -73,50 +73,19 @@ impl WalHandle {
         if !self.activity.reads(&self.epoch) {
             return ffi::SQLITE_IOERR_READ;
         }
-        let elsewhere = match self.epoch.frames.read(offset, into) {
-            Ok(None) => return ffi::SQLITE_OK,
-            Ok(Some(elsewhere)) => elsewhere,
-            Err(FrameFault::Missing) => {
-                into.fill(0);
-                return ffi::SQLITE_IOERR_SHORT_READ;
+        let frames = &self.epoch.frames;
+        let visible = self.activity.visible_frames.get();
+        let offset = match frames.part(offset, into.len()) {
+            // SQLite's index was being cleared, and may have led to an earlier frame of the page.
+            Ok(Part::Page(index)) if index < visible as usize => {
+                let frame = index as u32 + 1;
+                let newest = frames.number(frame).ok();
+                let newest = newest.and_then(|number| frames.find(number, visible));
+                frames.offset_of(newest.unwrap_or(frame).max(frame))
             }
-            Err(FrameFault::Dropped) => {
-                let name = &self.database.name;
-                tracing::error!("a pruned WAL frame of database {name} was read: this is a bug");
-                return ffi::SQLITE_IOERR_READ;
-            }
-            Err(_) => return ffi::SQLITE_IOERR_READ,
+            _ => offset,
         };
-        let is_read = match elsewhere {
-            Elsewhere::Spill(slot) => slot.read(into).map_err(Failure::from).is_ok(),
-            Elsewhere::File(number) => match self.database.pooled_page(number) {
-                Ok((page, _)) => {
-                    into.copy_from_slice(page.content());
-                    true
-                }
-                Err(VfsError::DamagedPage { .. }) if !self.epoch.is_dead() => {
-                    return ffi::SQLITE_IOERR_DATA;
-                }
-                Err(_) => false,
-            },
-            Elsewhere::Patched(at, base, patches) => {
-                match (self.database).read_patched(&self.epoch, at.number, (&base, &patches)) {
-                    Ok(page) => {
-                        into.copy_from_slice(&page);
-                        (self.epoch.frames).cache(at.frame, &patches[patches.len() - 1], &page);
-                        true
-                    }
-                    Err(VfsError::DamagedPage { .. }) => return ffi::SQLITE_IOERR_DATA,
-                    Err(_) => false,
-                }
-            }
-        };
-        // Checked after the read, because the file may change as soon as the epoch has ended.
-        if is_read && !self.epoch.is_dead() {
-            ffi::SQLITE_OK
-        } else {
-            ffi::SQLITE_IOERR_READ
-        }
+        self.database.read_wal(&self.epoch, offset, into)
     }
 
     /// `xWrite`.
@@ -140,6 +109,9 @@ impl WalHandle {
         match frames.part(offset, from.len())? {
             Part::WalHeader => Ok(frames.write_wal_header(from)?),
             Part::FrameHeader(index) => {
+                let frame = u32::try_from(index + 1).map_err(|_| Failure::Broken)?;
+                let (first, last) = self.activity.written_frames.get().unwrap_or((frame, frame));
+                (self.activity.written_frames).set(Some((first, last.max(frame))));
                 self.spill_if_too_large(index)?;
                 let page_count = frames.write_header(self.committed(), index, from)?;
                 self.commits.set(page_count);

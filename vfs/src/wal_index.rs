@@ -1,19 +1,23 @@
 //! The wal-index. SQLite normally keeps it in shared memory; here it is in heap regions of this
 //! process.
 //!
+//! Its hash tables hold only the frames of the open write transaction. A page that changes often
+//! would fill them with one long chain, which every search and every commit would follow. So SQLite
+//! finds no committed frame and reads the database file, whose handle looks the page up in the
+//! [frame store](crate::frames).
+//!
 //! SQLite reads and writes the regions directly, from C and from several threads. This module uses
 //! atomics of the same width, and the same order of stores as SQLite (walformat.html, section 2). A
 //! region never moves, and is freed only with its index.
 
 use std::ffi::c_void;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, OnceLock};
 // SQLite accesses the regions too, so they must use real atomics, even under shuttle.
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
 
 use crate::header::{HEADER_WORDS, IndexHeader};
 use crate::lock;
-use crate::page::PageNumber;
 use crate::sync::Mutex;
 use crate::sync::atomic::fence;
 
@@ -63,13 +67,23 @@ struct Region {
 }
 
 impl Region {
-    fn zeroed() -> Arc<Region> {
-        REGIONS.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Region {
+    const fn empty() -> Region {
+        Region {
             words: [const { AtomicU32::new(0) }; REGION_FRAMES as usize],
             slots: [const { AtomicU16::new(0) }; HASH_SLOTS],
-        })
+        }
     }
+
+    fn zeroed() -> Arc<Region> {
+        REGIONS.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Region::empty())
+    }
+}
+
+/// The address of a region without a header, for all connections that write no frames.
+pub(crate) fn empty_region_address() -> *mut c_void {
+    static EMPTY: Region = Region::empty();
+    std::ptr::from_ref(&EMPTY).cast_mut().cast()
 }
 
 impl Drop for Region {
@@ -154,32 +168,14 @@ impl WalIndex {
         }
     }
 
-    /// A copy of this index in fresh regions that ends with the last frame of `header`.
-    ///
-    /// This is safe while a connection still writes to this index: the entries of committed frames
-    /// do not change, and any copied entries of later frames are cleared.
-    pub(crate) fn copy_up_to(&self, header: &IndexHeader) -> WalIndex {
-        let copy = WalIndex::new(header);
-        let max_frame = header.max_frame();
-        if max_frame > 0 {
-            let last_region = Place::of(max_frame).region;
-            for region in 0..=last_region {
-                let (Some(from), Some(to)) = (self.region(region), copy.extend(region)) else {
-                    break;
-                };
-                let numbers = page_numbers(region, &to);
-                for (from, to) in page_numbers(region, &from).iter().zip(numbers) {
-                    to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
-                }
-                for (from, to) in from.slots.iter().zip(&to.slots) {
-                    to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
-                }
-            }
-            copy.clean_above(max_frame);
-            copy.set_backfill_attempted(self.backfill_attempted());
-            copy.set_backfilled(self.backfilled());
+    /// The index of the next epoch, which ends with the last frame of `header`.
+    pub(crate) fn succeed(&self, header: &IndexHeader) -> WalIndex {
+        let next = WalIndex::new(header);
+        if header.max_frame() > 0 {
+            next.set_backfill_attempted(self.backfill_attempted());
+            next.set_backfilled(self.backfilled());
         }
-        copy
+        next
     }
 
     /// Resets the header and the read marks, like SQLite's `walRestartHdr`. The caller holds every
@@ -228,36 +224,20 @@ impl WalIndex {
         self.first().words[READ_MARK_WORDS][slot].store(mark, Ordering::Release);
     }
 
-    /// The address of a region, for SQLite. A missing region is created if `extend` is set;
-    /// otherwise the result is null. The address stays valid as long as this index.
-    pub(crate) fn region_address(&self, region: usize, extend: bool) -> *mut c_void {
-        let found = if extend {
-            self.extend(region)
-        } else {
-            self.region(region)
+    /// The address of a region, for SQLite. It stays valid as long as this index.
+    pub(crate) fn region_address(&self, region: usize) -> *mut c_void {
+        Arc::as_ptr(&self.region(region)).cast_mut().cast()
+    }
+
+    fn region(&self, region: usize) -> Arc<Region> {
+        let Some(after_first) = region.checked_sub(1) else {
+            return Arc::clone(self.first());
         };
-        match found {
-            Some(region) => Arc::as_ptr(&region).cast_mut().cast(),
-            None => std::ptr::null_mut(),
-        }
-    }
-
-    fn region(&self, region: usize) -> Option<Arc<Region>> {
-        match region.checked_sub(1) {
-            None => Some(self.first().clone()),
-            Some(after_first) => lock(&self.rest).get(after_first).cloned(),
-        }
-    }
-
-    fn extend(&self, region: usize) -> Option<Arc<Region>> {
-        if region == 0 {
-            return Some(self.first().clone());
-        }
         let mut rest = lock(&self.rest);
         while rest.len() < region {
             rest.push(Region::zeroed());
         }
-        rest.get(region - 1).cloned()
+        Arc::clone(&rest[after_first])
     }
 
     /// The first copy of the live header. It cannot be torn while the caller holds WRITE.
@@ -284,159 +264,34 @@ impl WalIndex {
         fence(Ordering::SeqCst);
     }
 
-    /// Indexes frames `first_frame`, `first_frame + 1`, ... as images of `numbers`. The caller
-    /// holds WRITE and has not published these frames yet.
-    pub(crate) fn append(&self, first_frame: u32, numbers: impl Iterator<Item = PageNumber>) {
-        let mut region = None;
-        for (frame, number) in (first_frame..).zip(numbers) {
-            let place = Place::of(frame);
-            if region.as_ref().is_none_or(|(at, _)| *at != place.region) {
-                region = self.extend(place.region).map(|found| (place.region, found));
+    /// Empties the hash tables, which hold no other frames than these. The caller holds WRITE.
+    pub(crate) fn clear(&self, frames: RangeInclusive<u32>) {
+        let (first, last) = (Place::of(*frames.start()), Place::of(*frames.end()));
+        for at in first.region..=last.region {
+            let region = self.region(at);
+            let mut numbers = page_numbers(at, &region);
+            if at == last.region {
+                numbers = &numbers[..last.index as usize];
             }
-            if let Some((_, region)) = &region {
-                append_one(region, place, frame, number);
+            if at == first.region {
+                numbers = &numbers[first.index as usize - 1..];
             }
-        }
-    }
-
-    /// The newest frame of a page up to the committed `max_frame`, as `walFindFrame` finds it. It
-    /// skips the regions whose frames are all checkpointed.
-    pub(crate) fn find(&self, number: PageNumber, max_frame: u32) -> Option<u32> {
-        let mut last_frame = max_frame;
-        while last_frame > self.backfilled() {
-            let last = Place::of(last_frame);
-            last_frame -= last.index;
-            let region = self.region(last.region)?;
-            let numbers = page_numbers(last.region, &region);
-            let keys = (first_key(number)..).take(HASH_SLOTS);
-            let slots = keys.map(|key| region.slots[key % HASH_SLOTS].load(Ordering::Acquire));
-            let newest = slots
-                .map(u32::from)
-                .take_while(|index| *index != 0)
-                .filter(|index| *index <= last.index)
-                .filter(|index| numbers[*index as usize - 1].load(Ordering::Relaxed) == number.0)
-                .max();
-            if let Some(index) = newest {
-                return Some(last_frame + index);
+            for number in numbers {
+                // Its slot is the first that was free from this one on.
+                let mut key = number.load(Ordering::Relaxed).wrapping_mul(HASH_FACTOR) as usize;
+                number.store(0, Ordering::Release);
+                while region.slots[key % HASH_SLOTS].load(Ordering::Relaxed) != 0 {
+                    region.slots[key % HASH_SLOTS].store(0, Ordering::Release);
+                    key += 1;
+                }
             }
         }
-        None
-    }
-
-    /// Removes the frames above `frame`, whose commit is being undone. The caller holds WRITE, and
-    /// has published the header that ends at `frame`.
-    pub(crate) fn forget_above(&self, frame: u32) {
-        // If no frame remains, indexing the next one zeroes its region.
-        if frame > 0 {
-            self.clean_above(frame);
-        }
-    }
-
-    /// Removes every frame above `frame` that shares a region with it. Later regions can be
-    /// ignored: each is zeroed when its first frame is indexed.
-    fn clean_above(&self, frame: u32) {
-        let place = Place::of(frame);
-        if let Some(region) = self.region(place.region) {
-            clean_region(&region, place);
-        }
-    }
-}
-
-/// The slot at which the search for a page begins.
-fn first_key(number: PageNumber) -> usize {
-    number.0.wrapping_mul(HASH_FACTOR) as usize % HASH_SLOTS
-}
-
-/// `walIndexAppend` of SQLite.
-fn append_one(region: &Region, place: Place, frame: u32, number: PageNumber) {
-    let numbers = page_numbers(place.region, region);
-    let index = place.index as usize;
-    if index == 1 {
-        zero(numbers);
-        region
-            .slots
-            .iter()
-            .for_each(|slot| slot.store(0, Ordering::Relaxed));
-    }
-    // An entry that is already set was left by a transaction that spilled and rolled back.
-    if numbers[index - 1].load(Ordering::Relaxed) != 0 {
-        clean_region(
-            region,
-            Place {
-                index: place.index - 1,
-                ..place
-            },
-        );
-    }
-    let mut key = first_key(number);
-    let mut probes = 0;
-    while region.slots[key].load(Ordering::Relaxed) != 0 {
-        key = (key + 1) % HASH_SLOTS;
-        probes += 1;
-        // Half of the slots are free by construction; if not, memory was overwritten.
-        assert!(
-            probes < HASH_SLOTS,
-            "the hash table of frame {frame} is full"
-        );
-    }
-    numbers[index - 1].store(number.0, Ordering::Relaxed);
-    // Readers that find the slot must find the page number.
-    region.slots[key].store(place.index as u16, Ordering::Release);
-}
-
-/// `walCleanupHash` of SQLite: only entries up to `place` stay.
-fn clean_region(region: &Region, place: Place) {
-    for slot in &region.slots {
-        if u32::from(slot.load(Ordering::Relaxed)) > place.index {
-            slot.store(0, Ordering::Relaxed);
-        }
-    }
-    zero(&page_numbers(place.region, region)[place.index as usize..]);
-}
-
-fn zero(numbers: &[AtomicU32]) {
-    for number in numbers {
-        number.store(0, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::page::PageSize;
-
-    /// A naive implementation of SQLite's `walFindFrame`.
-    fn find(index: &WalIndex, number: u32, max_frame: u32) -> u32 {
-        for region_number in (0..=Place::of(max_frame).region).rev() {
-            let region = index.region(region_number).unwrap();
-            let frames_before = match region_number {
-                0 => 0,
-                _ => FIRST_FRAMES + (region_number as u32 - 1) * REGION_FRAMES,
-            };
-            let mut key = number.wrapping_mul(HASH_FACTOR) as usize % HASH_SLOTS;
-            let mut newest = 0;
-            loop {
-                let slot = u32::from(region.slots[key].load(Ordering::Acquire));
-                if slot == 0 {
-                    break;
-                }
-                let numbers = page_numbers(region_number, &region);
-                let found = numbers[slot as usize - 1].load(Ordering::Relaxed);
-                if frames_before + slot <= max_frame && found == number {
-                    newest = frames_before + slot;
-                }
-                key = (key + 1) % HASH_SLOTS;
-            }
-            if newest > 0 {
-                return newest;
-            }
-        }
-        0
-    }
-
-    fn header(max_frame: u32) -> IndexHeader {
-        IndexHeader::empty(PageSize::DEFAULT, 1).next_commit(max_frame, 1)
-    }
 
     #[test]
     fn places_change_region_where_sqlite_changes_it() {
@@ -454,52 +309,6 @@ mod tests {
                 (region, index),
                 "frame {frame}"
             );
-        }
-    }
-
-    #[test]
-    fn the_newest_frame_of_each_page_is_found_after_copies_and_new_frames() {
-        let index = WalIndex::new(&header(0));
-        let number_of = |frame: u32| PageNumber(frame * 7 % 997 + 1);
-        index.append(1, (1..=9000).map(number_of));
-        for length in [1, 2, 4061, 4062, 4063, 8157, 8158, 8159, 9000] {
-            let copy = index.copy_up_to(&header(length));
-            // No later frame remains, not even where a snapshot would ignore it.
-            let region_end = FIRST_FRAMES + Place::of(length).region as u32 * REGION_FRAMES;
-            assert!((1..=998).all(|number| find(&copy, number, region_end) <= length));
-            copy.append(
-                length + 1,
-                (length + 1..length + 400).map(|frame| number_of(frame + 3)),
-            );
-            let mut newest = std::collections::BTreeMap::new();
-            for frame in 1..length + 400 {
-                let number = if frame <= length {
-                    number_of(frame)
-                } else {
-                    number_of(frame + 3)
-                };
-                newest.insert(number.0, frame);
-            }
-            for number in 1..=998 {
-                let expected = newest.get(&number).copied().unwrap_or(0);
-                assert_eq!(
-                    find(&copy, number, length + 399),
-                    expected,
-                    "page {number}, length {length}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn leftovers_of_a_rolled_back_spill_are_cleaned_before_an_append() {
-        let index = WalIndex::new(&header(0));
-        index.append(1, (1..=20).map(PageNumber));
-        index.append(11, [PageNumber(500)].into_iter());
-        assert_eq!(find(&index, 500, 11), 11);
-        assert_eq!(find(&index, 10, 11), 10);
-        for stale in 11..=20 {
-            assert_eq!(find(&index, stale, 4062), 0);
         }
     }
 }

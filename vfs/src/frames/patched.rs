@@ -210,15 +210,14 @@ impl Frames {
 }
 
 impl FrameStore {
-    /// Appends patched frames, each with the frame that has its base. The caller holds WRITE.
-    pub(crate) fn append_patches<'a>(
-        &self,
-        patches: impl Iterator<Item = (PageNumber, &'a Patch, Option<u32>)>,
-    ) -> Result<(), FrameFault> {
+    /// Appends patched frames, and commits them with all earlier ones. The caller holds WRITE.
+    pub(crate) fn commit_patches(&self, patches: &[(PageNumber, Patch)]) -> Result<(), FrameFault> {
         let mut frames = self.write_frames()?;
-        for (number, patch, base) in patches {
+        frames.commit();
+        for (number, patch) in patches {
+            let base = frames.index.find(*number, u32::MAX);
             let frame = Frame {
-                header: header_of(number),
+                header: header_of(*number),
                 page: None,
                 checksum: Some(patch.checksum()),
                 patched: Some(Patched {
@@ -228,6 +227,7 @@ impl FrameStore {
             };
             frames.patches.add(&frame);
             frames.push(frame);
+            frames.index.push(*number);
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ fn a_captured_page_survives_a_second_write_and_a_truncation() {
     write_frame(&store, 1, 1);
     let taken = page(&store, 1);
     write_frame(&store, 1, 2);
-    store.truncate(0);
+    store.end_at(0);
     assert_eq!(taken[..], [1; 512]);
     assert_eq!(store.resident_bytes(), 0);
 }
@@ -101,7 +101,7 @@ fn truncation_at_chunk_boundaries_keeps_the_right_frames() {
         for frame in 1..=2050 {
             write_frame(&store, frame, frame as u8);
         }
-        store.truncate(length);
+        store.end_at(length);
         assert!(store.newest(1, length).is_ok());
         assert_eq!(store.newest(1, length + 1), Err(FrameFault::Missing));
         write_frame(&store, u64::from(length) + 1, 77);
@@ -115,6 +115,7 @@ fn reading_a_dropped_image_fails() {
     for (frame, number) in (1..).zip([5, 6, 5, 5]) {
         write_frame(&store, frame, number);
     }
+    store.end_at(4);
     store.prune(3, 0);
     assert_eq!(store.resident_bytes(), 3 * 512);
     let image = read(&store, frame_offset(1) + 24, &mut [0; 512]);

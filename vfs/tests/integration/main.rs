@@ -14,6 +14,7 @@ mod disk_wait;
 mod joint_commit;
 mod large;
 mod last_connection;
+mod page_lookup;
 mod page_sums;
 mod patches;
 mod prune;

@@ -8,17 +8,17 @@ mod reads;
 mod streams;
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use admission::BatchAdmission;
 use admission::RunningWrite;
-use futures_lite::FutureExt as _;
+use foldhash::HashMap;
 pub use reads::{BatchLevel, only_selects};
 use ringlite_node::shard::Shard;
+use ringlite_os::lock;
 use ringlite_replica::request::Request;
 use ringlite_runtime::executor;
 use ringlite_session::machine::{Attempted, Failure};
@@ -35,12 +35,7 @@ use crate::local_session::LocalSession;
 use crate::router::Router;
 use crate::shard_client::ShardClient;
 
-/// Sessions of one account on one database that are opened without delay. Each takes about 150 KB.
-const POOL_SIZE: usize = 64;
-/// A further one is opened for a request that has waited for this long.
-const POOL_WAIT_MAX: Duration = Duration::from_millis(5);
-/// How many idle sessions a pool keeps, and for how long.
-const IDLE_MAX: usize = 64;
+/// How long an unused session stays open.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The same while memory is short.
 const IDLE_TIME_MIN: Duration = Duration::from_millis(500);
@@ -84,47 +79,23 @@ impl PoolKey {
     }
 }
 
-/// The sessions of one account on one database. A stream may return its own from another thread.
-struct Pool {
-    /// Idle sessions, each with the time of its last use.
-    idle: flume::Sender<(PooledSession, Instant)>,
-    next: flume::Receiver<(PooledSession, Instant)>,
-    /// Each open session holds a clone.
-    open: Arc<()>,
-}
-
-type PooledSession = (LocalSession, Arc<()>);
+/// The idle sessions of one account on one database, each with the time of its last use, the newest
+/// last. They have no connections, and only save requests the step that opens a database. A stream
+/// may return its own from another thread.
+#[derive(Default)]
+struct Pool(Mutex<Vec<(LocalSession, Instant)>>);
 
 impl Pool {
-    fn new() -> Arc<Self> {
-        let (idle, next) = flume::unbounded();
-        let open = Arc::default();
-        Arc::new(Self { idle, next, open })
+    fn take(&self) -> Option<LocalSession> {
+        lock(&self.0).pop().map(|(session, _)| session)
     }
 
-    fn open_count(&self) -> usize {
-        Arc::strong_count(&self.open) - 1
+    fn put_back(&self, session: LocalSession) {
+        lock(&self.0).push((session, Instant::now()));
     }
 
-    /// An idle session, or `None` if another should be opened.
-    async fn take(&self) -> Option<PooledSession> {
-        let idle = self.next.try_recv().ok().map(|(session, _)| session);
-        if idle.is_some() || self.open_count() < POOL_SIZE {
-            return idle;
-        }
-        let next = async { self.next.recv_async().await.ok() };
-        let late = async {
-            executor::sleep(POOL_WAIT_MAX).await;
-            None
-        };
-        next.or(late).await.map(|(session, _)| session)
-    }
-
-    fn put_back(&self, session: PooledSession, used_at: Instant) {
-        if self.next.len() < IDLE_MAX {
-            // The pool has the other end.
-            let _ = self.idle.send((session, used_at));
-        }
+    fn is_unused(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1 && lock(&self.0).is_empty()
     }
 }
 
@@ -234,10 +205,6 @@ impl BatchRunner {
         Ok(LocalSession::new(self.shard(&key.database)?, options))
     }
 
-    fn pool(&self, key: PoolKey) -> Arc<Pool> {
-        Arc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new))
-    }
-
     /// A new session on the shard of a database, outside the pools.
     ///
     /// # Errors
@@ -305,20 +272,12 @@ impl BatchRunner {
         {
             return Err(Failure::NotExecuted);
         }
-        let pool = self.pool(PoolKey::new(account, database));
+        let key = PoolKey::new(account, database);
         loop {
-            let idle = pool.take().await;
-            let is_new = idle.is_none();
-            let session = match idle {
-                Some(session) => session,
-                None => {
-                    let key = PoolKey::new(account, database);
-                    let grown = Box::pin(self.grow(&pool, &key, has_created));
-                    grown.await.map_err(Failure::of_open)?
-                }
-            };
+            let taken = self.take_session(&key, has_created).await;
+            let (session, pool, is_new) = taken.map_err(Failure::of_open)?;
             let request = Request::run(Work::Batch(batch.clone()), tag, false);
-            match self.call(&session.0, database, request).await {
+            match self.call(&session, database, request).await {
                 // The node has lost and regained leadership, or the database was replaced.
                 Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}
                 Ok(Reply::Batch {
@@ -326,7 +285,7 @@ impl BatchRunner {
                 }) => {
                     // The next request must not see this one's temporary tables.
                     if !has_state {
-                        pool.put_back(session, Instant::now());
+                        pool.put_back(session);
                     }
                     return Ok(answers);
                 }
@@ -337,26 +296,27 @@ impl BatchRunner {
         }
     }
 
-    /// Opens another session for a pool.
-    async fn grow(
+    /// An idle session or a new one, with the pool to return it to, and whether it is new.
+    async fn take_session(
         &self,
-        pool: &Pool,
         key: &PoolKey,
         has_created: &Cell<bool>,
-    ) -> Result<PooledSession> {
-        let count = Arc::clone(&pool.open);
-        let opened = async {
-            let session = self.new_session(key)?;
-            if self.open(&session, key.account, &key.database).await? {
-                has_created.set(true);
-            }
-            Ok((session, count))
-        };
-        opened.await.inspect_err(|_| {
-            // Requests for databases that do not exist must leave nothing behind.
-            let mut pools = self.pools.borrow_mut();
-            pools.retain(|_, pool| pool.open_count() > 0);
-        })
+    ) -> Result<(LocalSession, Arc<Pool>, bool)> {
+        if let Some(pool) = self.pools.borrow().get(key)
+            && let Some(session) = pool.take()
+        {
+            return Ok((session, Arc::clone(pool), false));
+        }
+        let session = self.new_session(key)?;
+        if Box::pin(self.open(&session, key.account, &key.database)).await? {
+            has_created.set(true);
+        }
+        let mut pools = self.pools.borrow_mut();
+        Ok((
+            session,
+            Arc::clone(pools.entry(key.clone()).or_default()),
+            true,
+        ))
     }
 
     /// Closes sessions that have been idle for long. It never returns.
@@ -368,12 +328,8 @@ impl BatchRunner {
                 _ => IDLE_TIME_MIN,
             };
             self.pools.borrow_mut().retain(|_, pool| {
-                for (session, used_at) in pool.next.drain() {
-                    if used_at.elapsed() < idle_time {
-                        pool.put_back(session, used_at);
-                    }
-                }
-                pool.open_count() > 0
+                lock(&pool.0).retain(|(_, used_at)| used_at.elapsed() < idle_time);
+                !pool.is_unused()
             });
         }
     }

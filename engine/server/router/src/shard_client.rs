@@ -73,7 +73,7 @@ impl ShardClient {
     }
 
     /// Whether this node knows a leader, and does not serve itself.
-    pub(crate) fn follows(&self) -> bool {
+    pub fn follows(&self) -> bool {
         let leadership = self.leadership();
         !leadership.is_serving() && !leadership.is_stopped() && leadership.leader().is_some()
     }

@@ -2,20 +2,20 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::time::Instant;
 
 use ringlite_replica::request::Request;
 use ringlite_session::machine::{Attempted, Failure};
 use ringlite_types::{Account, Batch, BatchUse, Error, Reply, SessionCounts, Work};
 
-use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
+use super::{BatchResults, BatchRunner, Pool, PoolKey};
+use crate::local_session::LocalSession;
 
 /// A session on this node's shard. It does not follow the leader. Dropping it rolls back its
 /// transaction.
 pub struct StreamSession {
     key: PoolKey,
     /// `None` before the first statement.
-    open: Option<(PooledSession, Arc<Pool>)>,
+    open: Option<(LocalSession, Arc<Pool>)>,
     has_state: bool,
     /// As of the last batch that has returned its results.
     counts: SessionCounts,
@@ -41,7 +41,7 @@ impl StreamSession {
 
     /// Whether a transaction is open.
     pub fn in_transaction(&self) -> bool {
-        (self.open.as_ref()).is_some_and(|((session, _), _)| session.in_transaction())
+        (self.open.as_ref()).is_some_and(|(session, _)| session.in_transaction())
     }
 
     /// Its `last_insert_rowid()`, `changes()` and `total_changes()`.
@@ -75,7 +75,7 @@ impl StreamSession {
         loop {
             batch.counts = (!self.has_sent_counts).then_some(self.counts);
             let is_new = self.open(runner).await?;
-            let Some(((session, _), _)) = &self.open else {
+            let Some((session, _)) = &self.open else {
                 unreachable!("it was just opened");
             };
             runner.shard(&self.key.database)?;
@@ -115,27 +115,18 @@ impl StreamSession {
         if self.open.is_some() {
             return Ok(false);
         }
-        let pool = runner.pool(self.key.clone());
-        let idle = pool.next.try_recv().ok();
-        let is_new = idle.is_none();
-        let session = match idle {
-            Some((session, _)) => session,
-            None => {
-                let has_created = Cell::default();
-                let grown = Box::pin(runner.grow(&pool, &self.key, &has_created));
-                grown.await.map_err(Failure::of_open)?
-            }
-        };
+        let taken = runner.take_session(&self.key, &Cell::default()).await;
+        let (session, pool, is_new) = taken.map_err(Failure::of_open)?;
         self.open = Some((session, pool));
         Ok(is_new)
     }
 
-    /// Ends the session between two statements, and lets a later one reuse its connection.
+    /// Ends the session between two statements, and lets a later one reuse it.
     pub fn close(mut self) {
         if self.is_replaceable()
             && let Some((session, pool)) = self.open.take()
         {
-            pool.put_back(session, Instant::now());
+            pool.put_back(session);
         }
     }
 }

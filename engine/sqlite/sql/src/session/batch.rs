@@ -87,19 +87,32 @@ impl SqlSession {
     /// A transaction that has read and then waited for the write lock may find its snapshot
     /// outdated. If the batch began it, the client has seen none of its reads, so it runs again.
     /// The run now holds the lock, which rules out a second conflict.
+    ///
+    /// A batch that is one transaction starts again in any case, and so waits without a connection.
     fn run_without_conflict(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         match self.run_batch(batch) {
             Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
-                self.abort()?;
-                self.session.configuration.rewind(&self.connection)?;
-                if let Some(start) = &batch.progress.transaction_start {
-                    self.connection.set_counts(start.counts);
-                }
-                batch.progress.rewind_transaction();
+                self.rewind_transaction(batch)?;
                 self.run_batch(batch)
+            }
+            Err(Stop::NeedsWriteLock)
+                if batch.is_transaction && self.in_transaction() && !self.has_write_lock() =>
+            {
+                self.rewind_transaction(batch)?;
+                Err(Stop::NeedsWriteLock)
             }
             ran => ran,
         }
+    }
+
+    fn rewind_transaction(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        self.abort()?;
+        self.session.configuration.rewind(&self.connection)?;
+        if let Some(start) = &batch.progress.transaction_start {
+            self.connection.set_counts(start.counts);
+        }
+        batch.progress.rewind_transaction();
+        Ok(())
     }
 
     fn is_own_conflict(&self, batch: &Batch, error: &Error) -> bool {

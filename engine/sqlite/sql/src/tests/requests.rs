@@ -159,3 +159,30 @@ fn a_reply_depends_on_what_its_request_has_read_before_it_waited_for_the_lock() 
     let last = sql.run(waiting, rest, MayWrite::Anywhere);
     assert_eq!(last.connection_state.snapshots.get(id(1)), Some(read));
 }
+
+#[test]
+fn a_transaction_waits_for_the_write_lock_without_a_connection_and_then_starts_again() {
+    let (_directory, mut sql) = two_sessions();
+    let batch = Batch {
+        is_transaction: true,
+        ..request(&["SELECT count(*) FROM log", "INSERT INTO log VALUES (1)"])
+    };
+    let request = RequestId {
+        session: SESSION,
+        serial: 0,
+    };
+    let ran = sql.run(request, Work::Batch(batch), MayWrite::No);
+    let Outcome::NeedsWriteLock(work) = ran.outcome else {
+        panic!("it has not waited");
+    };
+    assert_eq!(sql.connected_sessions().count(), 0);
+    write_as(&mut sql, OTHER, "INSERT INTO log VALUES (2)");
+    let Outcome::Reply(Reply::Batch { answers, .. }) = run(&mut sql, work) else {
+        panic!("it has failed");
+    };
+    let [(StatementResult::Rows(rows), _), _] = &answers[..] else {
+        panic!("{answers:?}");
+    };
+    assert_eq!(rows.unpack().rows, [[Value::Integer(1)]]);
+    assert_eq!(count(&mut sql, "log"), Value::Integer(2));
+}

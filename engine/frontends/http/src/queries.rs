@@ -1,14 +1,15 @@
 //! The endpoints that run SQL statements.
 
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::header::HeaderName;
 use hyper::{Method, StatusCode, header};
-use ringlite_router::{BatchResults, errors, only_selects};
+use ringlite_router::{BatchLevel, BatchResults, errors, only_selects};
 use ringlite_runtime::executor;
-use ringlite_session::machine::WriteId;
+use ringlite_session::machine::{Failure, WriteId};
 use ringlite_sql::memory::BatchMemory;
 use ringlite_types::{Batch, BatchUse, Error, ErrorKind, StatementResult};
 use rusqlite::ffi;
@@ -117,19 +118,17 @@ pub(super) fn rejected(rejection: Rejection) -> Response {
     }
 }
 
-/// The write id of a request that runs statements.
-async fn write_id(
+/// The write id of a batch with an idempotency key.
+async fn keyed_id(
     http: &Http,
     context: &RequestContext,
-    batch: &Batch,
+    (key, batch): (&header::HeaderValue, &Batch),
     request: &Forwardable,
 ) -> WriteId {
-    let key = match request.parts.headers.get(IDEMPOTENCY_KEY) {
-        _ if batch.usage == BatchUse::Query => return WriteId::None,
-        // Reads may run again, and a key would make each of them a write.
-        Some(key) if !only_selects(batch) => key,
-        _ => return WriteId::Automatic,
-    };
+    // Reads may run again, and a key would make each of them a write.
+    if only_selects(batch) {
+        return WriteId::Automatic;
+    }
     let form = [
         batch.usage == BatchUse::Both,
         context.parameters.has("transaction"),
@@ -161,19 +160,19 @@ pub(super) async fn id_of_key(
     }
 }
 
-/// Runs the statements of a request, here or at the leader.
-pub(super) async fn execute(
-    http: &Rc<Http>,
+/// The statements and options of a request. `known` keeps them for its later attempts.
+async fn batch_of<'a>(
+    known: &'a OnceCell<Batch>,
     context: &RequestContext,
     usage: BatchUse,
     request: &Forwardable,
-) -> Response {
-    let (started, parameters) = (Instant::now(), &context.parameters);
-    let Parsed { statements, memory } = match parse(context, usage, request).await {
-        Ok(parsed) => parsed,
-        Err(rejection) => return rejected(rejection),
-    };
-    let batch = Batch {
+) -> Result<&'a Batch, Rejection> {
+    if let Some(batch) = known.get() {
+        return Ok(batch);
+    }
+    let Parsed { statements, memory } = parse(context, usage, request).await?;
+    let parameters = &context.parameters;
+    Ok(known.get_or_init(|| Batch {
         is_transaction: parameters.has("transaction"),
         is_standalone: true,
         merged_at: merging::starts(parameters),
@@ -181,15 +180,43 @@ pub(super) async fn execute(
         time_max: parameters.time_max(),
         meter: Some(Arc::new(BatchMemory::new(request.body.len(), memory))),
         ..Batch::new(statements, usage)
-    };
+    }))
+}
+
+/// Runs the statements of a request, here or at the leader.
+pub(super) async fn execute(
+    http: &Rc<Http>,
+    context: &RequestContext,
+    usage: BatchUse,
+    request: &Forwardable,
+) -> Response {
+    let (started, parameters, known) = (Instant::now(), &context.parameters, OnceCell::new());
     let database = database_of(parameters);
     let (owner, level) = ((context.account, database), parameters.level(usage));
     let attempt = async |tag| {
-        let run = (http.batches).run(owner, &batch, level, tag, &context.has_created);
+        let shard = http.router.shard(database);
+        // Only the leader needs to parse it.
+        if level == BatchLevel::Leader && shard.is_some_and(|shard| shard.follows()) {
+            return Err(Failure::NotExecuted);
+        }
+        let batch = match batch_of(&known, context, usage, request).await {
+            Ok(batch) => batch,
+            // An earlier attempt may have committed.
+            Err(Rejection::Memory(exhausted)) => return Err(Failure::OpenFailed(exhausted.into())),
+            Err(invalid) => return Ok(rejected(invalid)),
+        };
+        let run = (http.batches).run(owner, batch, level, tag, &context.has_created);
         let results = run.await?;
-        Ok(respond(http, context, &batch, results, started).await)
+        Ok(respond(http, context, batch, results, started).await)
     };
-    let id = write_id(http, context, &batch, request).await;
+    let id = match request.parts.headers.get(IDEMPOTENCY_KEY) {
+        _ if usage == BatchUse::Query => WriteId::None,
+        None => WriteId::Automatic,
+        Some(key) => match batch_of(&known, context, usage, request).await {
+            Ok(batch) => keyed_id(http, context, (key, batch), request).await,
+            Err(rejection) => return rejected(rejection),
+        },
+    };
     match route(http, context, (database, id), request, attempt).await {
         Ok(response) => response,
         // rqlite's clients expect this format.
@@ -203,7 +230,14 @@ pub(super) async fn execute(
         // the write again, to the next node.
         Err(error @ Error::OutcomeUnknown) => {
             let results = vec![(StatementResult::Failed(error), 0)];
-            respond(http, context, &batch, results, started).await
+            respond(
+                http,
+                context,
+                &Batch::new(Arc::default(), usage),
+                results,
+                started,
+            )
+            .await
         }
         Err(error) => {
             context.report_denial(http, &error);

@@ -1,13 +1,16 @@
 //! Read-only connections, for any thread.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringlite_replica::request::{Outcome, StopReason};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::statistics::RunningStatement;
 use ringlite_types::{
-    Batch, DatabaseId, Error, Nanoseconds, Reply, RowBatch, SessionOptions, StatementResult, Value,
+    Batch, DatabaseId, Error, Nanoseconds, Reply, RequestId, RowBatch, SessionOptions,
+    StatementResult, Value, Work,
 };
 use ringlite_vfs::Database;
 use rusqlite::ffi;
@@ -16,6 +19,7 @@ use super::RunLimits;
 use super::access::Access;
 use super::authorizer::Policy;
 use super::direct::Direct;
+use super::run::{self, Begun, Finished, Paused, Resumed, Stacks};
 use super::schemas::SessionDatabase;
 pub use super::session::Spare;
 use super::session::{ExpectedParameters, Pool, Session, SqlSession, Stop, too_many_parameters};
@@ -68,6 +72,34 @@ pub enum ReadFailure {
     Writes,
     /// The connection has become unusable, for example after a rollback of the database.
     Connection(Error),
+}
+
+/// The result of a reader's batch.
+pub type BatchRead = Result<Result<Vec<(StatementResult, Nanoseconds)>, Error>, ReadFailure>;
+
+/// A batch after its time on the event loop.
+pub enum BegunRead {
+    /// It has ended.
+    Ended((Reader, BatchRead)),
+    /// It is long, or needs the disk.
+    Paused(PausedRead),
+}
+
+/// A batch that has to continue on another thread.
+pub struct PausedRead(Paused);
+
+impl PausedRead {
+    /// Runs it to its end.
+    pub fn finish(self) -> (Reader, BatchRead) {
+        let mut paused = self.0;
+        paused.stopper.watch.leave();
+        loop {
+            match paused.resume(Duration::MAX) {
+                Resumed::Paused(again) | Resumed::NeedsEventLoop(again) => paused = again,
+                Resumed::Returned(returned) => return ended(returned.finished),
+            }
+        }
+    }
 }
 
 /// Stops a reader's statement from another thread.
@@ -140,19 +172,25 @@ impl Reader {
     }
 
     /// Runs read-only statements in order.
-    pub fn batch(
-        &mut self,
-        batch: Batch,
-        limits: &RunLimits,
-    ) -> Result<Result<Vec<(StatementResult, Nanoseconds)>, Error>, ReadFailure> {
+    pub fn batch(&mut self, batch: Batch, limits: &RunLimits) -> BatchRead {
         self.session.stopper().watch.begin(limits, false, false);
-        match self.session.run_read_batch(batch) {
-            Outcome::NeedsWriteLock(_) => stopped_early(Stop::NeedsWriteLock),
-            Outcome::Failed(error) => stopped_early(Stop::Failed(error)),
-            Outcome::Reply(Reply::Batch { answers, .. }) => Ok(Ok(answers)),
-            Outcome::Reply(other) => {
-                unreachable!("a batch returns a result for each statement, not {other:?}")
-            }
+        results_of(self.session.run_read_batch(batch))
+    }
+
+    /// Runs a batch on an event loop, for about as long as two thread switches would take.
+    pub fn begin_batch(self, read: RequestId, batch: Batch, limits: &RunLimits) -> BegunRead {
+        thread_local!(static STACKS: Cell<Stacks> = Cell::default());
+        let limits = RunLimits {
+            event_loop_time: Duration::from_micros(50),
+            ..*limits
+        };
+        self.session.stopper().watch.begin(&limits, false, false);
+        let mut stacks = STACKS.take();
+        let begun = run::begin(&mut stacks, self.session, Work::Batch(batch), read, 0);
+        STACKS.set(stacks);
+        match begun {
+            Begun::Finished(finished) => BegunRead::Ended(ended(finished)),
+            Begun::Paused(paused) => BegunRead::Paused(PausedRead(paused)),
         }
     }
 
@@ -243,6 +281,22 @@ impl Reader {
         match read.and(ended) {
             Ok(()) => Ok(Ok((batch, bytes))),
             Err(error) => stopped_early(Stop::Failed(error)),
+        }
+    }
+}
+
+fn ended(finished: Finished) -> (Reader, BatchRead) {
+    let session = finished.session;
+    (Reader { session }, results_of(finished.outcome))
+}
+
+fn results_of(outcome: Outcome) -> BatchRead {
+    match outcome {
+        Outcome::NeedsWriteLock(_) => stopped_early(Stop::NeedsWriteLock),
+        Outcome::Failed(error) => stopped_early(Stop::Failed(error)),
+        Outcome::Reply(Reply::Batch { answers, .. }) => Ok(Ok(answers)),
+        Outcome::Reply(other) => {
+            unreachable!("a batch returns a result for each statement, not {other:?}")
         }
     }
 }

@@ -5,6 +5,7 @@
 //! current its data is. The connections know each database's committed position themselves
 //! (`ringlite_vfs::Database::show_committed`).
 
+mod batches;
 mod database;
 mod freshness;
 mod interrupts;
@@ -31,8 +32,7 @@ use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
 use ringlite_sql::{Access, LONG_IDLE_TIME, RunLimits};
 use ringlite_types::pragmas::Settings;
 use ringlite_types::{
-    Batch, BusyReason, DatabaseId, Error, Nanoseconds, RequestId, Result, RowBatch, SessionId,
-    StatementResult, Value, WriteIds,
+    BusyReason, DatabaseId, Error, RequestId, Result, RowBatch, SessionId, Value, WriteIds,
 };
 use threads::{JOBS_MAX, Threads};
 
@@ -487,27 +487,6 @@ impl Readers {
             reader.query_counted(&sql, bytes_max, limits)
         })
         .await
-    }
-
-    /// Runs a batch on this node's data, on another thread. `None`: a statement would write.
-    pub async fn batch_async(
-        self: &Arc<Self>,
-        access: Option<Access>,
-        database: Arc<ReadDatabase>,
-        batch: Batch,
-    ) -> Result<Option<Vec<(StatementResult, Nanoseconds)>>> {
-        let level = ReadLevel::Local {
-            index_min: 0,
-            staleness_max: None,
-        };
-        let run = move |reader: &mut Reader, limits: &RunLimits| match reader
-            .batch(batch.clone(), limits)
-        {
-            Err(ReadFailure::Writes) => Ok(Ok(None)),
-            results => Ok(results?.map(Some)),
-        };
-        self.read_async((SessionId(0), access), level, database, run)
-            .await
     }
 
     async fn read_async<T: Send + 'static>(

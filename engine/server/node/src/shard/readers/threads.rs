@@ -40,6 +40,11 @@ impl Threads {
         self.unfinished.load(Ordering::Relaxed) >= JOBS_MAX / 4
     }
 
+    /// Whether another job would start immediately.
+    pub(super) fn has_free_thread(&self) -> bool {
+        self.unfinished.load(Ordering::Relaxed) < THREADS_MAX
+    }
+
     pub(super) fn run(&self, job: ReadJob) -> Result<()> {
         // A thread that looks idle may already have its next job, so the jobs are counted instead.
         let unfinished = self.unfinished.fetch_add(1, Ordering::SeqCst) + 1;

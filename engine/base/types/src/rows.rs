@@ -165,7 +165,7 @@ impl PackedRows {
     pub fn push(&mut self, column: usize, value: ValueRef<'_>) {
         self.value_count += 1;
         let (mut tag, number, content) = split(value);
-        if std::str::from_utf8(content).is_err() {
+        if !content.is_ascii() && std::str::from_utf8(content).is_err() {
             tag = BLOB;
             self.binary_columns.insert(column);
         }
@@ -181,7 +181,9 @@ impl PackedRows {
         };
         let length = length_of(number);
         chunk.push(tag | length as u8);
-        chunk.extend_from_slice(&number.to_le_bytes()[..length]);
+        // A copy of a fixed size needs no call.
+        chunk.extend_from_slice(&number.to_le_bytes());
+        chunk.truncate(chunk.len() + length - size_of::<u64>());
         chunk.extend_from_slice(content);
     }
 
@@ -262,9 +264,7 @@ impl<'a> Iterator for PackedValues<'a> {
         }
         let first = *self.rest.split_off_first()?;
         let digits = self.rest.split_off(..usize::from(first & NUMBER_LENGTH))?;
-        let mut number = [0; 8];
-        number[..digits.len()].copy_from_slice(digits);
-        let number = u64::from_le_bytes(number);
+        let number = (digits.iter()).rfold(0, |number, digit| number << 8 | u64::from(*digit));
         Some(match first & !NUMBER_LENGTH {
             INTEGER => ValueRef::Integer(number.cast_signed()),
             NEGATIVE_INTEGER => ValueRef::Integer((!number).cast_signed()),

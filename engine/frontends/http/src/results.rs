@@ -225,7 +225,7 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_
     match time.as_deref().map_or(value, ValueRef::from) {
         ValueRef::Null => out.raw("null"),
         ValueRef::Integer(value) if field.is_boolean => out.display(value > 0),
-        ValueRef::Integer(value) => out.display(value),
+        ValueRef::Integer(value) => out.raw(itoa::Buffer::new().format(value)),
         ValueRef::Real(value) => write_real(out, value),
         ValueRef::Text(text) => out.string(text).await,
         ValueRef::Blob(blob) if field.has_text_blobs && std::str::from_utf8(blob).is_ok() => {

@@ -456,21 +456,35 @@ pub(super) fn observe<T>(
     call: Call,
     sqlite: impl FnOnce() -> T,
 ) -> (T, Observed) {
+    let (result, observed) = observe_if_any(connection, call, sqlite);
+    (result, observed.unwrap_or_default())
+}
+
+/// The same for each row's step, which seldom compiles anything: `None` if there are none.
+#[inline]
+pub(super) fn observe_if_any<T>(
+    connection: &Connection,
+    call: Call,
+    sqlite: impl FnOnce() -> T,
+) -> (T, Option<Observed>) {
     let state = state_of(connection);
     if let Some(state) = state {
         let mut state = lock(state);
         state.call = call;
-        state.observed = Observed::default();
+        if state.observed.actions > 0 {
+            state.observed = Observed::default();
+        }
     }
     drop(depth::take_error());
     let result = depth::guarded(sqlite);
     let Some(state) = state else {
-        return (result, Observed::default());
+        return (result, None);
     };
     let mut state = lock(state);
     state.inspected = AtomicPtr::default();
     state.distrusts_selects = false;
-    (result, take(&mut state.observed))
+    let has_any = state.observed.actions > 0;
+    (result, has_any.then(|| take(&mut state.observed)))
 }
 
 /// Runs internal statements from within a call of SQLite, without affecting the observations of

@@ -513,14 +513,17 @@ impl Statement {
     fn step_as(&mut self, call: Call) -> Result<Step, Failure> {
         let rolls_back = self.control == Some(Control::RollBack);
         // SAFETY: the statement is live.
-        let (code, observed) = authorizer::observe(&self.connection, call, || unsafe {
+        let (code, observed) = authorizer::observe_if_any(&self.connection, call, || unsafe {
             offload::step(&self.connection, self.raw, rolls_back)
         });
-        self.note_recompiled(&observed);
+        let denial = observed.and_then(|observed| {
+            self.note_recompiled(&observed);
+            observed.denial
+        });
         match code {
             ffi::SQLITE_ROW => Ok(Step::Row),
             ffi::SQLITE_DONE => Ok(Step::Done),
-            code => Err((last_error(&self.connection, code), observed.denial)),
+            code => Err((last_error(&self.connection, code), denial)),
         }
     }
 

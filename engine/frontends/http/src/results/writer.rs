@@ -95,7 +95,9 @@ impl JsonWriter {
         self.raw("\"");
         for mut rest in text.chunks(SLICE_BYTES) {
             let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | ..0x20);
-            while let Some(at) = rest.iter().position(needs_escape) {
+            // Unlike a search, this is vectorised.
+            let has_any = (rest.iter()).fold(false, |has_any, byte| has_any | needs_escape(byte));
+            while has_any && let Some(at) = rest.iter().position(needs_escape) {
                 self.push(&rest[..at]);
                 match rest[at] {
                     b'\n' => self.raw("\\n"),

@@ -1,7 +1,8 @@
 //! A connection's compiled statements, by their texts. All are for its current schema.
 
-use std::collections::HashMap;
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use crate::statement::Statement;
 

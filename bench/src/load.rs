@@ -123,7 +123,7 @@ pub(crate) fn run<C: Client>(
         for index in 0..load.connections {
             let mut client = connect::<C>(addresses, LEADER_PATIENCE).await?;
             let followers = addresses.iter().filter(|at| **at != client.leader());
-            if load.workload == Workload::ReadFollower
+            if load.workload.is_for_followers()
                 && let Some(follower) = followers.cycle().nth(index)
             {
                 client = C::to_follower(*follower).await?;

@@ -30,6 +30,9 @@ const TABLES: [&str; 7] = [
 
 const INSERT: &str = "INSERT INTO item (body) VALUES (?1)";
 pub(crate) const READ: &str = "SELECT value FROM pair WHERE key = ?1";
+pub(crate) const INSERT_RETURNING: &str = "INSERT INTO item (body) VALUES (?1) RETURNING id";
+pub(crate) const READ_ROWS: &str =
+    "SELECT key, substr(value, 1, 100) FROM pair WHERE key >= ?1 LIMIT 100";
 const UPSERT: &str = "INSERT INTO pair (key, value) VALUES (?1, ?2) \
                       ON CONFLICT (key) DO UPDATE SET value = excluded.value";
 
@@ -118,7 +121,7 @@ pub(crate) struct Statement {
 pub(crate) enum Operation {
     /// Makes a table.
     Define(&'static str),
-    /// Executes one statement that writes.
+    /// Executes one statement.
     Execute(Statement),
     /// Writes the keys from the first up to the second.
     SeedKeys(i64, i64),
@@ -156,13 +159,20 @@ pub(crate) struct OrderLine {
 }
 
 impl Statement {
-    /// Whether it gives a row, with a value.
-    pub(crate) fn reads(&self) -> bool {
-        self.sql == READ
+    /// Whether it returns rows.
+    pub(crate) fn has_rows(&self) -> bool {
+        [READ, READ_ROWS, INSERT_RETURNING].contains(&self.sql)
     }
 }
 
 impl Operation {
+    /// Creates empty tables that no workload uses, each with an index.
+    pub(crate) fn other_tables(count: usize) -> impl Iterator<Item = Self> {
+        let sql =
+            |at| format!("CREATE TABLE other_{at} (id INTEGER PRIMARY KEY, name TEXT UNIQUE)");
+        (0..count).map(move |at| Self::Define(sql(at).leak()))
+    }
+
     /// Creates and fills the tables of `workloads`.
     pub(crate) fn preparation(workloads: &[Workload]) -> Vec<Self> {
         let mut operations: Vec<Self> = TABLES.map(Self::Define).into();
@@ -200,7 +210,10 @@ impl Operation {
 
     /// Whether it only reads, and gives rows.
     pub(crate) fn reads(&self) -> bool {
-        matches!(self, Self::Read(_))
+        matches!(
+            self,
+            Self::Read(_) | Self::Execute(Statement { sql: READ_ROWS, .. })
+        )
     }
 
     /// It in SQL.

@@ -116,11 +116,15 @@ pub(crate) struct Selection {
     /// dqlite, rqlite, etcd, hiqlite
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
-    /// These workloads: indexed, insert-100, upsert-1k, read, read-leader, read-local,
-    /// read-follower, mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250,
-    /// tpcc, ycsb-a, ycsb-b, ycsb-c, ycsb-f
+    /// These workloads: indexed, insert-100, insert-returning, insert-follower, upsert-1k, read,
+    /// read-100-rows, read-leader, read-local, read-follower, mix-95-5, mix-50-50, ten-rows,
+    /// ten-reads-writes, new-order, bulk-250, tpcc, ycsb-a, ycsb-b, ycsb-c, ycsb-f
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Option<Vec<Workload>>,
+    /// Add so many unused tables to the schema, except in etcd, hiqlite, TPC-C and YCSB
+    #[arg(long, value_name = "N", value_parser = parse_count,
+          conflicts_with_all = ["full", "embedded", "targets", "stages"])]
+    pub(crate) tables: Option<usize>,
     /// These numbers of connections
     #[arg(long, value_name = "N,...", value_delimiter = ',',
           value_parser = parse_connections)]

@@ -150,6 +150,8 @@ pub(crate) struct Plan {
     pub(crate) limits: Vec<(Limit, Pace)>,
     pub(crate) parts: Vec<Part>,
     pub(crate) repetitions: usize,
+    /// The number of tables that no workload uses.
+    pub(crate) tables: usize,
     /// How long a measure takes, without its warm-up; see [`Plan::length_of`].
     pub(crate) length: Duration,
     /// Whether `length` applies to all loads.
@@ -213,6 +215,7 @@ impl Plan {
             limits,
             parts,
             repetitions: selection.repetitions.unwrap_or(profile.repetitions()),
+            tables: selection.tables.unwrap_or(0),
             length: Duration::from_secs_f64(seconds),
             has_one_length: !selection.full || selection.seconds.is_some(),
             profile,

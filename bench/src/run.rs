@@ -258,7 +258,7 @@ impl<'run> Run<'run> {
         if !part.loads.is_empty() {
             self.progress.set_message(format!("{name}: making tables"));
             let workloads: Vec<_> = part.loads.iter().map(|load| load.workload).collect();
-            system.prepare(&workloads)?;
+            system.prepare(&workloads, self.plan.tables)?;
         }
         Ok(Running {
             part,
@@ -382,7 +382,7 @@ impl<'run> Run<'run> {
             let directory = self.directory.new_part().map_err(MeasureError::Directory)?;
             let kind = part.kind.for_failover();
             let mut system = kind.start(directory.path(), self.peers, part.delay())?;
-            system.prepare(&[])?;
+            system.prepare(&[], 0)?;
             std::thread::sleep(SETTLE_TIME);
             times.push(system.fail_over(outage.1)?);
         }

@@ -40,7 +40,7 @@ pub(crate) fn print(
         for pace in selection.chosen_paces() {
             let part = directory.new_part().map_err(MeasureError::Directory)?;
             let mut system = kind.start(part.path(), None, None)?;
-            system.prepare(&[Workload::Insert])?;
+            system.prepare(&[Workload::Insert], 0)?;
             let load = Load {
                 workload: Workload::Insert,
                 connections,

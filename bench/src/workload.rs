@@ -7,8 +7,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::UNIX_EPOCH;
 
 use crate::operation::{
-    APPEND_READING, INSERT_EVENT, Operation, Order, OrderLine, Parameter, Statement,
-    UPDATE_ACCOUNT, UPDATE_ACCOUNTS,
+    APPEND_READING, INSERT_EVENT, INSERT_RETURNING, Operation, Order, OrderLine, Parameter,
+    READ_ROWS, Statement, UPDATE_ACCOUNT, UPDATE_ACCOUNTS,
 };
 
 /// Bytes of a row that is inserted.
@@ -51,6 +51,12 @@ const EVENT_VALUE_MILLIONTHS_MAX: i64 = 14_000_000_000;
 pub(crate) enum Workload {
     /// One row of 100 bytes.
     Insert,
+    /// The same with `RETURNING`, as ORMs send it.
+    InsertReturning,
+    /// [`Workload::Insert`], sent to the followers.
+    InsertFollower,
+    /// The first 100 bytes of the values of 100 consecutive keys.
+    ReadRows,
     /// The value of 1 KiB of a random key.
     Upsert,
     /// The value of a random key, linearizable.
@@ -95,11 +101,14 @@ pub(crate) enum Workload {
 
 impl Workload {
     /// The workloads that `--workloads` accepts.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Indexed,
         Self::Insert,
+        Self::InsertReturning,
+        Self::InsertFollower,
         Self::Upsert,
         Self::Read,
+        Self::ReadRows,
         Self::ReadLeader,
         Self::ReadLocal,
         Self::ReadFollower,
@@ -130,6 +139,9 @@ impl Workload {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Insert => "insert-100",
+            Self::InsertReturning => "insert-returning",
+            Self::InsertFollower => "insert-follower",
+            Self::ReadRows => "read-100-rows",
             Self::Upsert => "upsert-1k",
             Self::Read => "read",
             Self::ReadLeader => "read-leader",
@@ -157,6 +169,9 @@ impl Workload {
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Insert => "insert of a row",
+            Self::InsertReturning => "insert of a row, with RETURNING",
+            Self::InsertFollower => "insert of a row at followers",
+            Self::ReadRows => "read of 100 rows, linearizable",
             Self::Upsert => "write of a key",
             Self::Read => "read by key, linearizable",
             Self::ReadLeader => "read by key, level leader",
@@ -189,8 +204,18 @@ impl Workload {
     pub(crate) fn only_reads(self) -> bool {
         matches!(
             self,
-            Self::Read | Self::ReadLeader | Self::ReadLocal | Self::ReadFollower | Self::YcsbC
+            Self::Read
+                | Self::ReadRows
+                | Self::ReadLeader
+                | Self::ReadLocal
+                | Self::ReadFollower
+                | Self::YcsbC
         )
+    }
+
+    /// Whether its requests go to the followers.
+    pub(crate) fn is_for_followers(self) -> bool {
+        matches!(self, Self::InsertFollower | Self::ReadFollower)
     }
 
     /// Whether it needs what only programs with a node of their own have: read levels, and
@@ -262,7 +287,18 @@ impl Operations {
         self.last = self.random;
         let execute = |sql, parameters| Operation::Execute(Statement { sql, parameters });
         let read_percent = match self.workload {
-            Workload::Insert => return Operation::Insert(self.bytes(ROW_BYTES)),
+            Workload::Insert | Workload::InsertFollower => {
+                return Operation::Insert(self.bytes(ROW_BYTES));
+            }
+            Workload::InsertReturning => {
+                return execute(
+                    INSERT_RETURNING,
+                    vec![Parameter::Blob(self.bytes(ROW_BYTES))],
+                );
+            }
+            Workload::ReadRows => {
+                return execute(READ_ROWS, vec![Parameter::Integer(self.below(KEYS - 100))]);
+            }
             Workload::FewRows => return Operation::InsertAll(self.rows(FEW_ROWS)),
             Workload::Bulk => return Operation::InsertMany(self.rows(BULK_ROWS)),
             Workload::NewOrder => return Operation::Order(self.order()),

@@ -72,7 +72,6 @@ impl<T: Transport> Client for Connection<T> {
 
     /// A single statement is prepared once; those of a transaction go as one text.
     async fn perform(&mut self, operation: Operation) -> Result<(), LoadError> {
-        let reads = operation.reads();
         let mut statements = operation.into_statements();
         if statements.len() > 1 {
             return self.transact(statements).await;
@@ -80,7 +79,7 @@ impl<T: Transport> Client for Connection<T> {
         let Some(statement) = statements.pop() else {
             return Ok(());
         };
-        if !reads {
+        if !statement.has_rows() {
             return self.execute(statement).await;
         }
         let id = self.prepared(statement.sql).await?;

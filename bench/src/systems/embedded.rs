@@ -137,9 +137,9 @@ impl Embedded {
 }
 
 impl System for Embedded {
-    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError> {
         let mut thread = self.thread(Workload::Insert)?;
-        for operation in Operation::preparation(workloads) {
+        for operation in Operation::other_tables(tables).chain(Operation::preparation(workloads)) {
             thread.call(operation).map_err(MeasureError::Prepare)?;
         }
         Ok(())
@@ -236,7 +236,11 @@ impl Call for Thread {
                 .map_or_else(no_row, |row| Ok(take_value(&row)?));
         }
         let statements: Vec<_> = operation.into_statements().into_iter().map(said).collect();
-        if let [(_, sql, parameters)] = statements.as_slice() {
+        if let [(has_rows, sql, parameters)] = statements.as_slice() {
+            if *has_rows {
+                let rows = self.database.query(sql, parameters.as_slice())?;
+                return (rows.first()).map_or_else(no_row, |row| Ok(take_value(&row)?));
+            }
             self.database.execute(sql, parameters.as_slice())?;
             return Ok(());
         }
@@ -271,16 +275,16 @@ impl Caller for Database {
     }
 }
 
-/// A statement with the values of its parameters, and whether it reads.
+/// A statement with the values of its parameters, and whether it returns rows.
 fn said(statement: Statement) -> (bool, &'static str, Vec<Value>) {
-    let reads = statement.reads();
+    let reads = statement.has_rows();
     let parameters = statement.parameters.into_iter().map(Value::from);
     (reads, statement.sql, parameters.collect())
 }
 
 /// Takes the value out of a row, as a program does that has asked for it.
 fn take_value(row: &Row<'_>) -> ringlite::Result<()> {
-    black_box(row.get::<Vec<u8>>(0)?);
+    black_box(row.get::<Value>(0)?);
     Ok(())
 }
 

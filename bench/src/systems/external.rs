@@ -66,7 +66,7 @@ impl ExternalLoads {
 }
 
 impl System for ExternalLoads {
-    fn prepare(&mut self, _: &[Workload]) -> Result<(), MeasureError> {
+    fn prepare(&mut self, _: &[Workload], _: usize) -> Result<(), MeasureError> {
         self.call(self.workload, &["prepare"]).map(drop)
     }
 

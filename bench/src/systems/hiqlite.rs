@@ -82,7 +82,7 @@ fn leader_of(nodes: &mut [Driver]) -> Result<Option<usize>, MeasureError> {
 }
 
 impl System for Hiqlite {
-    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload], _: usize) -> Result<(), MeasureError> {
         let workloads = workloads.iter().map(|it| it.name().to_owned()).collect();
         self.nodes[self.leader].ask(&Ask::Prepare { workloads })?;
         Ok(())

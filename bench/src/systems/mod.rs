@@ -42,8 +42,8 @@ use crate::workload::Workload;
 
 /// A system that runs.
 pub(crate) trait System {
-    /// Creates and fills the tables of `workloads`.
-    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError>;
+    /// Creates and fills the tables of `workloads`, and so many others.
+    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError>;
 
     /// Loads it for `length`, after a warm-up.
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError>;
@@ -228,12 +228,15 @@ impl Kind {
                 workload != Workload::Tpcc
             }
             _ if workload.is_external() => false,
-            _ if workload == Workload::ReadFollower => self.transport() == "http",
+            _ if workload.is_for_followers() => self.transport() == "http",
             Self::SqliteFull | Self::SqliteNormal | Self::Embedded { .. } => true,
             Self::SharedHandle { .. } => !embedded::blocks(workload),
             Self::EmbeddedLeased => workload.only_reads(),
             _ if workload.is_for_programs() => false,
-            Self::Etcd => ![Workload::NewOrder, Workload::Indexed].contains(&workload),
+            Self::Etcd | Self::Hiqlite if workload == Workload::InsertReturning => false,
+            Self::Etcd => {
+                ![Workload::NewOrder, Workload::Indexed, Workload::ReadRows].contains(&workload)
+            }
             Self::Leased => workload == Workload::Read,
             _ => true,
         }

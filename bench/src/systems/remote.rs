@@ -186,9 +186,13 @@ impl<C: Replicated> Remote<C> {
 }
 
 impl<C: Client> System for Remote<C> {
-    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError> {
         let setting = self.fill_setting.map(Operation::Define).into_iter();
-        self.execute(setting.chain(Operation::preparation(workloads)).collect())
+        self.execute(
+            setting
+                .chain(Operation::other_tables(tables).chain(Operation::preparation(workloads)))
+                .collect(),
+        )
     }
 
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {

@@ -113,14 +113,16 @@ impl Client for Rqlite {
     async fn perform(&mut self, operation: Operation) -> Result<(), LoadError> {
         let reads = operation.reads();
         let statements = operation.into_statements();
+        let has_rows = statements.iter().any(Statement::has_rows);
         let path = match (reads, statements.len()) {
             (true, _) => "/db/query?level=linearizable",
+            (false, 1) if has_rows => "/db/request",
             (false, 1) => "/db/execute",
             (false, _) => "/db/execute?transaction",
         };
         let answer: Answer = self.http.post(path, &as_json(&statements)).await?;
         answer.check()?;
-        if reads && answer.rows() == 0 {
+        if has_rows && answer.rows() == 0 {
             return Err(LoadError::Answer("no row has the key".to_owned()));
         }
         Ok(())

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rusqlite::types::Value;
-use rusqlite::{Connection, ToSql, params_from_iter};
+use rusqlite::{Connection, params_from_iter};
 
 use crate::error::MeasureError;
 use crate::load::Load;
-use crate::operation::{self, Operation, Parameter, Statement};
+use crate::operation::{Operation, Parameter, Statement};
 use crate::outcome::{Failure, Outcome};
 use crate::systems::System;
 use crate::threads::{self, Call};
@@ -57,9 +57,9 @@ impl Sqlite {
 }
 
 impl System for Sqlite {
-    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError> {
         let mut session = self.session()?;
-        for operation in Operation::preparation(workloads) {
+        for operation in Operation::other_tables(tables).chain(Operation::preparation(workloads)) {
             session.perform(operation)?;
         }
         self.sessions.push(session);
@@ -94,12 +94,10 @@ impl Call for Session {
 
 impl Session {
     fn perform(&mut self, operation: Operation) -> rusqlite::Result<()> {
-        if let Operation::Read(key) = operation {
-            return read(&self.connection, key);
-        }
+        let reads = operation.reads();
         let mut statements = operation.into_statements();
         let writers = Arc::clone(&self.writers);
-        let _turn = writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = (!reads).then(|| writers.lock().unwrap_or_else(PoisonError::into_inner));
         if statements.len() == 1 {
             return statements
                 .drain(..)
@@ -124,23 +122,22 @@ pub(crate) fn build_file(path: &Path, operations: Vec<Operation>) -> rusqlite::R
     connection.execute_batch("COMMIT")
 }
 
-/// Reads the value of a key.
-fn read(connection: &Connection, key: impl ToSql) -> rusqlite::Result<()> {
-    let mut statement = connection.prepare_cached(operation::READ)?;
-    let value: Vec<u8> = statement.query_row([key], |row| row.get(0))?;
-    black_box(value);
-    Ok(())
-}
-
 fn run(connection: &Connection, statement: Statement) -> rusqlite::Result<()> {
-    let reads = statement.reads();
-    let Statement { sql, parameters } = statement;
-    let mut parameters = parameters.into_iter().map(Value::from);
-    if reads {
-        return read(connection, parameters.next());
+    let has_rows = statement.has_rows();
+    let parameters = params_from_iter(statement.parameters.into_iter().map(Value::from));
+    let mut statement = connection.prepare_cached(statement.sql)?;
+    if !has_rows {
+        return statement.execute(parameters).map(drop);
     }
-    let mut statement = connection.prepare_cached(sql)?;
-    statement.execute(params_from_iter(parameters)).map(drop)
+    let (columns, mut rows) = (statement.column_count(), statement.query(parameters)?);
+    let mut has_any = false;
+    while let Some(row) = rows.next()? {
+        has_any = true;
+        (0..columns).try_for_each(|at| row.get::<_, Value>(at).map(black_box).map(drop))?;
+    }
+    has_any
+        .then_some(())
+        .ok_or(rusqlite::Error::QueryReturnedNoRows)
 }
 
 impl From<Parameter> for Value {
@@ -170,7 +167,7 @@ mod tests {
     fn operations_do_what_they_say() {
         let directory = tempfile::tempdir().unwrap();
         let mut sqlite = Sqlite::new(directory.path(), "OFF");
-        sqlite.prepare(&Workload::ALL).unwrap();
+        sqlite.prepare(&Workload::ALL, 2).unwrap();
         let mut session = sqlite.session().unwrap();
         assert_eq!(number(&session, "SELECT count(*) FROM pair"), KEYS);
         assert_eq!(number(&session, "SELECT count(*) FROM stock"), PRODUCTS);
@@ -200,7 +197,7 @@ mod tests {
     fn writers_side_by_side_all_succeed() {
         let directory = tempfile::tempdir().unwrap();
         let mut sqlite = Sqlite::new(directory.path(), "OFF");
-        sqlite.prepare(&[Workload::NewOrder]).unwrap();
+        sqlite.prepare(&[Workload::NewOrder], 0).unwrap();
         let load = Load {
             workload: Workload::NewOrder,
             connections: 4,

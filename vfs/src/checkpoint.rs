@@ -5,7 +5,7 @@
 //! either view has a snapshot below M (except those whose mark bounds M), and none reads only the
 //! file, since READ(0) is locked. Both views then end at M or later. A later reader therefore finds
 //! every page that is being written in the WAL, and reads only untouched pages from the file. Once
-//! all are written, `nBackfill` directs new readers to the file.
+//! all are written, their frames leave the index, so readers use the file.
 //!
 //! The images up to M are then freed. An earlier reader that finds one of these frames is given the
 //! file's page instead, which is the same: the frame is the page's newest in that reader's

@@ -155,7 +155,9 @@ impl MainHandle {
     /// SQLite read the page instead, which also reports any error.
     pub(crate) fn fetch(&self, offset: u64, bytes: usize) -> Option<PooledPage> {
         let number = self.page_at(offset, bytes)?;
-        if self.kind.get() != ViewKind::Committed || self.frame_of(number).is_some() {
+        // SQLite asks before each use of a page, so this must not search for an earlier frame.
+        let has_frame = || self.epoch.frames.find(number, u32::MAX).is_some();
+        if self.kind.get() != ViewKind::Committed || has_frame() {
             return None;
         }
         let (page, count) = self.database.pooled_page(number).ok()?;

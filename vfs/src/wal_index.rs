@@ -181,7 +181,7 @@ impl WalIndex {
     /// Resets the header and the read marks, like SQLite's `walRestartHdr`. The caller holds every
     /// slot. A reader that read the old header before it got its slot compares the header again
     /// afterwards, but not `nBackfill`. With the new header and an equal old `nBackfill`, it would
-    /// ignore the frames that were carried over.
+    /// read the frames that were carried over without a read mark.
     pub(crate) fn restart(&self, header: &IndexHeader) {
         self.set_backfilled(0);
         fence(Ordering::SeqCst);
@@ -192,14 +192,13 @@ impl WalIndex {
         }
     }
 
-    /// `nBackfill`: the last checkpointed frame. New readers take the pages of frames up to it from
-    /// the file.
+    /// `nBackfill`: the last checkpointed frame. If it is the last of all, a new reader takes no
+    /// read mark.
     pub(crate) fn backfilled(&self) -> u32 {
         self.word(BACKFILL_WORD, Ordering::Acquire)
     }
 
-    /// Directs readers to the file for the pages of frames up to `frame`, which must be written
-    /// there.
+    /// The pages of the frames up to `frame` must be in the file.
     pub(crate) fn set_backfilled(&self, frame: u32) {
         self.first().words[BACKFILL_WORD].store(frame, Ordering::Release);
     }

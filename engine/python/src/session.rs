@@ -271,13 +271,12 @@ impl Session {
             py.check_signals()?;
             let chunk = chunk?;
             self.run(py, statement, autocommit, |connection, waiting| {
+                if !statement.is_query {
+                    return Ok(changes + connection.execute_rows(text, chunk, waiting)?);
+                }
                 for values in chunk {
                     interrupter.check()?;
-                    changes += if statement.is_query {
-                        connection.query(text, values, waiting)?.len() as u64
-                    } else {
-                        connection.execute_next(text, values, waiting)?.changes
-                    };
+                    changes += connection.query(text, values, waiting)?.len() as u64;
                 }
                 Ok(changes)
             })

@@ -46,7 +46,7 @@ pub(crate) struct Chunks<'a, 'py> {
 }
 
 impl<'a, 'py> Chunks<'a, 'py> {
-    const ROWS_MAX: usize = 64;
+    const ROWS_MAX: usize = 256;
     const BYTES_MAX: usize = 64 << 10;
 
     pub(crate) fn of(names: &'a [Option<String>], items: &Bound<'py, PyAny>) -> PyResult<Self> {

@@ -1,4 +1,4 @@
-"""executemany runs on the calling thread on the leader, which must not be noticeable."""
+"""executemany borrows the connection or shares round trips, which must not be noticeable."""
 
 import os
 import signal
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 import ringlite
-from conftest import ENDLESS, ids
+from conftest import ENDLESS, Connect, ids
 
 INSERT = "INSERT INTO t (id) VALUES (?)"
 
@@ -55,3 +55,17 @@ def test_ctrl_c_stops_a_row_that_never_ends(db: ringlite.Connection) -> None:
         db.executemany(f"INSERT INTO t (id) VALUES (iif(?1 < 4, ?1, ({ENDLESS})))", rows())
     db.rollback()
     assert ids(db) == []
+
+
+def test_rows_that_share_a_round_trip_stop_at_the_first_failure(connect: Connect) -> None:
+    db = connect()
+    db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, previous)")
+    insert = "INSERT INTO t VALUES (?, last_insert_rowid())"
+    assert db.executemany(insert, [(n,) for n in range(1, 601)]).rowcount == 600
+    with pytest.raises(ringlite.IntegrityError):
+        db.executemany(insert, [(n,) for n in [*range(601, 901), 1, 901]])
+    with pytest.raises(ringlite.ProgrammingError):
+        db.executemany(insert, [*((n,) for n in range(901, 911)), (1, 2), (911,)])
+    db.commit()
+    found = db.execute("SELECT count(*), max(id) FROM t WHERE previous = id - 1")
+    assert found.fetchall() == [(910, 910)]

@@ -1,4 +1,4 @@
-//! Each connection finds the pages of its snapshot, although SQLite's index has no committed frames.
+//! Each connection finds the pages of its snapshot, which SQLite's index does not hold.
 
 use ringlite_vfs::PageSize;
 

@@ -106,6 +106,11 @@ impl ClientMachine {
         }
     }
 
+    /// Whether the session's leader has shown that it is newer than version 0.4.0.
+    pub fn accepts_series(&self) -> bool {
+        self.state.has_reports()
+    }
+
     /// Whether the caller may rely on temporary objects or attached databases, lost or not.
     pub fn has_private_state(&self) -> bool {
         self.state.has_private_state()

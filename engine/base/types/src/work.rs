@@ -257,6 +257,8 @@ pub struct Batch {
     /// Whether they stand for separate requests, each sent only if the one before has succeeded.
     /// The first failure ends the batch without a rollback, and each has its own timeout.
     pub is_chain: bool,
+    /// Whether its reply is that of one statement: the first error, or the sum of the changes.
+    pub is_series: bool,
     /// The counts to continue from, for a session's new client.
     pub counts: Option<SessionCounts>,
     /// Whether they are a request of rqlite's API. It starts as a new session, and a statement
@@ -284,6 +286,7 @@ impl Batch {
             time_max: None,
             keeps_transaction: false,
             is_chain: false,
+            is_series: false,
             counts: None,
             is_standalone: false,
             merged_at: Box::default(),
@@ -300,6 +303,16 @@ impl Batch {
             is_atomic: true,
             is_standalone: true,
             ..Self::new(statements, BatchUse::Both)
+        }
+    }
+
+    /// Writes that continue an open transaction, as if each were sent after the one before.
+    pub fn series(statements: Arc<[BatchStatement]>) -> Self {
+        Self {
+            keeps_transaction: true,
+            is_chain: true,
+            is_series: true,
+            ..Self::new(statements, BatchUse::Execute)
         }
     }
 

@@ -1,6 +1,7 @@
 //! A session in one database, with the semantics of a SQLite connection.
 
 mod batch;
+mod series;
 mod streaming;
 
 use std::fmt;
@@ -22,9 +23,6 @@ pub use self::batch::{BatchError, BatchStatement};
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt, Waited};
 use crate::{Error, ErrorKind, Losses, Node, Result, Waiting};
-
-/// Borrowing the connection costs as much as two statements on the shard.
-const RUNS_BEFORE_BORROWING: u32 = 2;
 
 /// A session that runs one statement at a time, in a transaction if it has begun one.
 ///
@@ -238,45 +236,6 @@ impl Connection {
         let work = Work::execute(text.sql(), values);
         let reply = self.run(text, waiting, |backend, waiting| backend.run(work, waiting))?;
         Ok(reply.into_executed())
-    }
-
-    /// Runs an INSERT, UPDATE or DELETE as one of a series, which [`Connection::end_series`] ends.
-    /// In a transaction on the leader, the series continues on the calling thread.
-    ///
-    /// # Errors
-    /// Those of [`Connection::execute`].
-    pub fn execute_next(
-        &mut self,
-        text: &StatementText,
-        values: Vec<Value>,
-        waiting: &mut Waiting,
-    ) -> Result<Executed> {
-        if let Some(borrowed) = &self.borrowed {
-            check_count(text, &values)?;
-            let executed = waiting.on_this_thread(|| borrowed.execute(text.sql(), values));
-            if executed.is_err() {
-                self.end_series()?;
-            }
-            return Ok(executed?);
-        }
-        let runs = self.series_runs.saturating_add(1);
-        let executed = self.execute(text, values, waiting)?;
-        if runs == RUNS_BEFORE_BORROWING {
-            self.borrowed = self.send(false, |backend| {
-                Waited::Returned(backend.borrow_transaction())
-            })?;
-        }
-        self.series_runs = runs;
-        Ok(executed)
-    }
-
-    /// Ends a series. Any other statement does so too.
-    ///
-    /// # Errors
-    /// The transaction was rolled back meanwhile.
-    pub fn end_series(&mut self) -> Result<()> {
-        self.series_runs = 0;
-        Ok((self.borrowed.take()).map_or(Ok(()), BorrowedTransaction::finish)?)
     }
 
     /// Runs any statement, and returns all its rows.

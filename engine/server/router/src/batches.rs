@@ -80,8 +80,8 @@ impl PoolKey {
 }
 
 /// The idle sessions of one account on one database, each with the time of its last use, the newest
-/// last. They have no connections, and only save requests the step that opens a database. A stream
-/// may return its own from another thread.
+/// last. They save requests the step that opens a database. A stream may return its own from
+/// another thread.
 #[derive(Default)]
 struct Pool(Mutex<Vec<(LocalSession, Instant)>>);
 
@@ -92,6 +92,10 @@ impl Pool {
 
     fn put_back(&self, session: LocalSession) {
         lock(&self.0).push((session, Instant::now()));
+    }
+
+    fn clear(&self) {
+        lock(&self.0).clear();
     }
 
     fn is_unused(self: &Arc<Self>) -> bool {
@@ -279,7 +283,9 @@ impl BatchRunner {
             let request = Request::run(Work::Batch(batch.clone()), tag, false);
             match self.call(&session, database, request).await {
                 // The node has lost and regained leadership, or the database was replaced.
-                Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}
+                Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {
+                    pool.clear();
+                }
                 Ok(Reply::Batch {
                     answers, has_state, ..
                 }) => {

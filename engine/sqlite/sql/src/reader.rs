@@ -19,13 +19,18 @@ use super::RunLimits;
 use super::access::Access;
 use super::authorizer::Policy;
 use super::direct::Direct;
-use super::run::{self, Begun, Finished, Paused, Resumed, Stacks};
+use super::run::{self, Begun, Finished, Paused, Resumed, Returned, Stacks};
 use super::schemas::SessionDatabase;
 pub use super::session::Spare;
 use super::session::{ExpectedParameters, Pool, Session, SqlSession, Stop, too_many_parameters};
 use super::watch::Stopper;
 use crate::Environment;
 use crate::memory::{Pressure, Reservation};
+
+thread_local! {
+    /// Those of an event loop's reads, of which each reader thread may have one.
+    static STACKS: Cell<Stacks<32>> = Cell::default();
+}
 
 /// The read-only connections of a database, which see the committed view.
 pub struct ReaderPool(Arc<Pool>);
@@ -49,6 +54,11 @@ impl ReaderPool {
         session.settings = settings.for_reads();
         let session = session.connect().map_err(|(_, error)| error)?;
         Ok(Reader { session })
+    }
+
+    /// Whether a session without settings would not have to open a connection.
+    pub fn has_spare(&self) -> bool {
+        self.0.has_default_spare()
     }
 
     /// Removes the connections that are not in use. Dropping them closes them.
@@ -90,15 +100,28 @@ pub struct PausedRead(Paused);
 
 impl PausedRead {
     /// Runs it to its end.
-    pub fn finish(self) -> (Reader, BatchRead) {
+    pub fn finish(self) -> ReturnedRead {
         let mut paused = self.0;
         paused.stopper.watch.leave();
         loop {
             match paused.resume(Duration::MAX) {
                 Resumed::Paused(again) | Resumed::NeedsEventLoop(again) => paused = again,
-                Resumed::Returned(returned) => return ended(returned.finished),
+                Resumed::Returned(returned) => return ReturnedRead(returned),
             }
         }
+    }
+}
+
+/// A batch that has ended on another thread.
+pub struct ReturnedRead(Returned);
+
+impl ReturnedRead {
+    /// Call it on the event loop, which reuses the stack.
+    pub fn take_back(self) -> (Reader, BatchRead) {
+        let mut stacks = STACKS.take();
+        stacks.put_back(self.0.stack);
+        STACKS.set(stacks);
+        ended(self.0.finished)
     }
 }
 
@@ -179,7 +202,6 @@ impl Reader {
 
     /// Runs a batch on an event loop, for about as long as two thread switches would take.
     pub fn begin_batch(self, read: RequestId, batch: Batch, limits: &RunLimits) -> BegunRead {
-        thread_local!(static STACKS: Cell<Stacks> = Cell::default());
         let limits = RunLimits {
             event_loop_time: Duration::from_micros(50),
             ..*limits

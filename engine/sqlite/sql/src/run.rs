@@ -16,16 +16,13 @@ use super::watch::Stopper;
 use super::watch::allocations::while_running;
 use super::watch::thread_bound::SendRequest;
 
-/// The number of stacks that are kept for later runs.
-const STACKS_KEPT: usize = 4;
-
 type Run = GuardedCoroutine<Finished>;
 
-/// Unused stacks.
+/// Up to `KEPT` unused stacks.
 #[derive(Default)]
-pub(super) struct Stacks(Vec<Stack>);
+pub(super) struct Stacks<const KEPT: usize = 4>(Vec<Stack>);
 
-impl Stacks {
+impl<const KEPT: usize> Stacks<KEPT> {
     fn take(&mut self) -> std::io::Result<Stack> {
         match self.0.pop() {
             Some(stack) => Ok(stack),
@@ -34,7 +31,7 @@ impl Stacks {
     }
 
     pub(super) fn put_back(&mut self, stack: impl Into<Option<Stack>>) {
-        if self.0.len() < STACKS_KEPT {
+        if self.0.len() < KEPT {
             self.0.extend(stack.into());
         }
     }
@@ -214,8 +211,8 @@ unsafe impl Send for Returned {}
 
 /// Starts a run. Returns when it ends, has used up its time on the event loop, or has to wait for
 /// the disk.
-pub(super) fn begin(
-    stacks: &mut Stacks,
+pub(super) fn begin<const KEPT: usize>(
+    stacks: &mut Stacks<KEPT>,
     session: Box<SqlSession>,
     work: Work,
     request: RequestId,

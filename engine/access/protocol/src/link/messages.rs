@@ -122,6 +122,7 @@ const PREPARE: u64 = 6;
 const FINALIZE: u64 = 7;
 const CALL: u64 = 8;
 const BATCH: u64 = 9;
+const SERIES: u64 = 10;
 /// In place of the number of rows that a statement of a batch must change.
 const ANY_CHANGES: u64 = u64::MAX;
 /// Added to the kind of work.
@@ -245,6 +246,7 @@ fn put_work(out: &mut Vec<u8>, work: Option<&Work>, in_transaction: bool) -> Res
         Some(Work::Finalize(statement)) => (FINALIZE, statement.0.into()),
         Some(Work::Call { .. }) => (CALL, 0),
         Some(Work::Batch(batch)) if batch.is_atomic => (BATCH, 0),
+        Some(Work::Batch(batch)) if batch.is_series => (SERIES, 0),
         Some(other) => unreachable!("{other:?} is not forwarded"),
     };
     put_u64(out, kind | if in_transaction { IN_TRANSACTION } else { 0 });
@@ -283,7 +285,7 @@ fn put_batch(out: &mut Vec<u8>, batch: &Batch) -> Result<(), WireError> {
     Ok(())
 }
 
-fn read_batch(reader: &mut BodyReader<'_>) -> Result<Batch, WireError> {
+fn read_statements(reader: &mut BodyReader<'_>) -> Result<Arc<[BatchStatement]>, WireError> {
     let statements = (0..reader.count(4 * WORD_BYTES, "the batch")?).map(|_| {
         let changes = Some(reader.u64("the changes")?).filter(|it| *it != ANY_CHANGES);
         let sql = reader.counted_text("the SQL")?.into();
@@ -296,7 +298,7 @@ fn read_batch(reader: &mut BodyReader<'_>) -> Result<Batch, WireError> {
             required_changes: changes,
         })
     });
-    statements.collect::<Result<_, _>>().map(Batch::atomic)
+    statements.collect()
 }
 
 fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, WireError> {
@@ -323,7 +325,8 @@ fn read_work(reader: &mut BodyReader<'_>, kind: u64) -> Result<Option<Work>, Wir
             name: reader.counted_text("the procedure")?.into(),
             input: reader.blob("the input")?.into(),
         },
-        BATCH => Work::Batch(read_batch(reader)?),
+        BATCH => Work::Batch(Batch::atomic(read_statements(reader)?)),
+        SERIES => Work::Batch(Batch::series(read_statements(reader)?)),
         _ => return Err(INVALID),
     }))
 }

@@ -7,7 +7,7 @@ use futures_lite::future::{block_on, poll_once};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use ringlite_types::{
-    Column, ColumnKind, Error, Principal, Reply, RowBatch, RowLimit, SessionReport, Source,
+    Batch, Column, ColumnKind, Error, Principal, Reply, RowBatch, RowLimit, SessionReport, Source,
     StatementId, TransactionState, Value, Work,
 };
 
@@ -278,7 +278,7 @@ fn work() -> impl Strategy<Value = Option<Work>> {
         any::<i64>().prop_map(Value::Integer)
     ];
     let values = prop::collection::vec(value, 0..300);
-    (0..8, "[^\0]*", values, any::<u32>()).prop_map(|(kind, sql, parameters, number)| {
+    (0..10, "[^\0]*", values, any::<u32>()).prop_map(|(kind, sql, parameters, number)| {
         let (statement, bytes) = (StatementId(number), number as usize);
         Some(match kind {
             0 => return None,
@@ -294,6 +294,15 @@ fn work() -> impl Strategy<Value = Option<Work>> {
             4 => Work::Continue,
             5 => Work::Interrupt,
             6 => Work::Finalize(statement),
+            7 | 8 => {
+                let statement = ringlite_types::BatchStatement {
+                    sql: sql.into(),
+                    parameters,
+                    ..Default::default()
+                };
+                let new = [Batch::atomic, Batch::series][kind as usize - 7];
+                Work::Batch(new(vec![statement; bytes % 3].into()))
+            }
             _ => Work::Prepare {
                 sql: sql.into(),
                 allow_tail: number % 2 == 0,

@@ -57,9 +57,8 @@ impl DatabaseState {
     /// Whether a checkpoint that is due by the number of frames should wait until the WAL's memory
     /// is full.
     ///
-    /// It should not if nearly all frames are superseded: it is cheap, and keeps recovery and
-    /// wal-index lookups short. Nor if nearly all are whole pages that are still needed: waiting
-    /// would save nothing.
+    /// It should not if nearly all frames are superseded: it is cheap, and keeps recovery short.
+    /// Nor if nearly all are whole pages that are still needed: waiting would save nothing.
     pub(super) fn postpones_checkpoint(&self, config: &Config) -> bool {
         let (written, retention) = (self.file.written_frames, self.file.retention);
         let examined = retention.horizon.saturating_sub(written);

@@ -10,9 +10,9 @@ use super::{DatabaseState, Databases};
 use crate::Effect;
 use crate::context::Context;
 
-/// The memory that a checkpointed frame takes until a restart: its entries in the wal-indexes of
-/// both views, and its page number.
-const INDEX_BYTES_PER_FRAME: u64 = 20;
+/// The memory that a checkpointed frame takes until a restart: its place in the wal-index, and its
+/// page number.
+const INDEX_BYTES_PER_FRAME: u64 = 12;
 /// Waiting for readers blocks the event loop, so a restart does that only once it is overdue by
 /// this factor.
 const OVERDUE_FACTOR: u64 = 8;

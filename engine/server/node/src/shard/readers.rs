@@ -1,4 +1,4 @@
-//! Reads of this node's copy, outside the event loop. They run on the calling thread or a reader
+//! Reads of this node's copy, outside the replica. They run on the calling thread or a reader
 //! thread, over the in-memory WAL that they share with the shard, and see only committed data.
 //!
 //! At the end of each iteration, the shard publishes the applied index, whether it leads, and how

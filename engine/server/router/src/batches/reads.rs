@@ -78,7 +78,7 @@ impl BatchRunner {
             BatchLevel::OfRole { needs_leader, .. } if needs_leader => return Ok(None),
             _ => None,
         };
-        // The leader's event loop serves a linearizable read sooner than a reader thread does.
+        // A session on the leader reads while its leadership is confirmed, and not afterwards.
         let is_for_event_loop = index.is_none() && shard.leadership().is_serving();
         let mut statements = batch.statements.iter();
         if is_for_event_loop

@@ -8,7 +8,7 @@ use ringlite_replica::request::Outcome;
 use ringlite_syntax::nesting::Nesting;
 use ringlite_syntax::statement_text::reads_journal_mode;
 use ringlite_types::{
-    Batch, BatchStatement, BatchUse, Error, ErrorKind, Executed, Nanoseconds, PackedRows,
+    Batch, BatchStatement, BatchUse, Error, ErrorKind, Executed, Nanoseconds, PackedRows, Reply,
     StatementResult, Value, Work,
 };
 use rusqlite::ffi;
@@ -60,6 +60,7 @@ impl SqlSession {
             _ => self.run_without_conflict(&mut batch),
         };
         match ran {
+            Ok(()) if batch.is_series => series_outcome(batch.progress.answers),
             Ok(()) => Outcome::Reply(batch_reply(&self.connection, batch.progress.answers)),
             Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Batch(batch)),
             Err(Stop::Failed(error)) => Outcome::Failed(error),
@@ -87,22 +88,27 @@ impl SqlSession {
     /// A transaction that has read and then waited for the write lock may find its snapshot
     /// outdated. If the batch began it, the client has seen none of its reads, so it runs again.
     /// The run now holds the lock, which rules out a second conflict.
-    ///
-    /// A batch that is one transaction starts again in any case, and so waits without a connection.
     fn run_without_conflict(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         match self.run_batch(batch) {
             Err(Stop::Failed(error)) if self.is_own_conflict(batch, &error) => {
                 self.rewind_transaction(batch)?;
                 self.run_batch(batch)
             }
-            Err(Stop::NeedsWriteLock)
-                if batch.is_transaction && self.in_transaction() && !self.has_write_lock() =>
-            {
+            Err(Stop::NeedsWriteLock) if self.waits_without_connection(batch) => {
                 self.rewind_transaction(batch)?;
                 Err(Stop::NeedsWriteLock)
             }
             ran => ran,
         }
+    }
+
+    /// Whether a batch should start again once it has the write lock. On a worker it does not,
+    /// since it would repeat a slow read while it holds that lock.
+    fn waits_without_connection(&self, batch: &Batch) -> bool {
+        batch.is_transaction
+            && self.in_transaction()
+            && !self.has_write_lock()
+            && !self.connection.watch().placement.is_off_loop()
     }
 
     fn rewind_transaction(&mut self, batch: &mut Batch) -> Result<(), Stop> {
@@ -485,6 +491,21 @@ impl<'a> ResultSize<'a> {
         }
         Ok(())
     }
+}
+
+fn series_outcome(answers: Vec<(StatementResult, Nanoseconds)>) -> Outcome {
+    let mut all = Executed::default();
+    for (answer, _) in answers {
+        match answer {
+            StatementResult::Executed(one) => {
+                all.changes += one.changes;
+                all.last_insert_rowid = one.last_insert_rowid;
+            }
+            StatementResult::Failed(error) => return Outcome::Failed(error),
+            StatementResult::Rows(_) => {}
+        }
+    }
+    Outcome::Reply(Reply::Executed(all))
 }
 
 /// Never 0, which marks an error of the whole batch.

@@ -31,6 +31,8 @@ use crate::scouts::TimedScout;
 
 /// A pool keeps one spare connection for each of its sessions, or this many if that is more.
 const SPARES_MIN: usize = 16;
+/// The same for readers, whose sessions last for one read. It covers all of a shard's threads.
+const READER_SPARES_MIN: usize = 48;
 
 /// The connections of a database that no session has. Each of its sessions holds a reference.
 pub(crate) struct Pool {
@@ -132,6 +134,16 @@ impl Pool {
         })
     }
 
+    pub(crate) fn has_default_spare(&self) -> bool {
+        let variant = (self.with_defaults(Settings::NONE), None);
+        lock(&self.spares).iter().any(|it| it.variant == variant)
+    }
+
+    fn with_defaults(&self, settings: Settings) -> Settings {
+        let default = || self.environment.foreign_keys.get();
+        settings.with_foreign_keys(Some(settings.foreign_keys().unwrap_or_else(default)))
+    }
+
     fn take_spare(&self, variant: &Variant) -> Option<Spare> {
         let mut spares = lock(&self.spares);
         let newest = spares.iter().rposition(|it| it.variant == *variant)?;
@@ -153,7 +165,8 @@ impl Pool {
     fn put_back(self: &Arc<Self>, spare: Spare) {
         let mut spares = lock(&self.spares);
         spares.push_back(spare);
-        let is_full = spares.len() > SPARES_MIN.max(Arc::strong_count(self));
+        let kept = (self.policy.attaches_in).map_or(READER_SPARES_MIN, |_| SPARES_MIN);
+        let is_full = spares.len() > kept.max(Arc::strong_count(self));
         let oldest = is_full.then(|| spares.pop_front());
         drop((spares, oldest));
     }
@@ -181,10 +194,7 @@ impl Pool {
 
 impl Session {
     fn variant(&self) -> Variant {
-        let default = || self.pool.environment.foreign_keys.get();
-        let foreign_keys = self.settings.foreign_keys().unwrap_or_else(default);
-        let settings = self.settings.with_foreign_keys(Some(foreign_keys));
-        (settings, self.cache_size)
+        (self.pool.with_defaults(self.settings), self.cache_size)
     }
 
     /// Takes a connection, and applies the session to it. A failure leaves the session unchanged.

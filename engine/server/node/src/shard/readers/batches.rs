@@ -24,7 +24,7 @@ impl Readers {
     ) -> Result<Results> {
         // A paused read has a connection and a snapshot, so it should not wait for a thread.
         if self.threads.has_free_thread()
-            && !database.has_extensions()
+            && database.can_pause_read()
             && let Some(read) = self.begin_here(access.clone(), &database, &batch).await?
         {
             self.confirm(ReadLevel::LOCAL)?;
@@ -45,16 +45,18 @@ impl Readers {
     ) -> Result<Option<BatchRead>> {
         let read = self.interrupts.new_read(SessionId(0));
         let (reader, running) = database.begin(read, access, &Settings::NONE)?;
+        let _awaited;
         let (reader, results) = match reader.begin_batch(read, batch.clone(), &self.limits) {
             BegunRead::Ended(ended) => ended,
             BegunRead::Paused(paused) => {
                 let database = Arc::clone(database);
-                let _awaited = AwaitedRead { database, read };
+                _awaited = AwaitedRead { database, read };
                 let (ended, received) = flume::bounded(1);
                 // The caller may have left.
                 let finish = move || drop(ended.send(paused.finish()));
                 self.threads.run(Box::new(finish))?;
-                received.recv_async().await.map_err(|_| Error::Stopped)?
+                let returned = received.recv_async().await.map_err(|_| Error::Stopped)?;
+                returned.take_back()
             }
         };
         drop(running);

@@ -87,9 +87,9 @@ impl ReadDatabase {
         self.handle.damage().is_some()
     }
 
-    /// Whether its connections run an extension's code, which cannot pause.
-    pub(super) fn has_extensions(&self) -> bool {
-        self.handle.has_extensions()
+    /// Whether a read can pause from its start. Opening a connection cannot, nor can an extension.
+    pub(super) fn can_pause_read(&self) -> bool {
+        !self.handle.has_extensions() && self.pool.has_spare()
     }
 
     /// Interrupts a read, if it is running.
@@ -130,7 +130,7 @@ impl ReadDatabase {
 
     /// Removes the idle connections, unless closing them would run an extension's code.
     pub(super) fn take_idle_readers(&self) -> Vec<Spare> {
-        if self.has_extensions() {
+        if self.handle.has_extensions() {
             Vec::new()
         } else {
             self.pool.remove_spares()
@@ -139,6 +139,6 @@ impl ReadDatabase {
 
     /// Whether it was not read since the last call, and the event loop may close it.
     pub(super) fn has_stayed_idle(&self) -> bool {
-        !self.is_used.swap(false, Ordering::Relaxed) && !self.has_extensions()
+        !self.is_used.swap(false, Ordering::Relaxed) && !self.handle.has_extensions()
     }
 }

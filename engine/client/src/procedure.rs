@@ -5,8 +5,8 @@ use std::marker::PhantomData;
 
 use ringlite_types::{Error, OUTPUT_BYTES_MAX, Work};
 use rusqlite::ffi;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize as _, Serialize};
 use serde_value::Value;
 
 /// The name and the types of a procedure: a transaction that runs on the leader, wherever it is
@@ -77,7 +77,7 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
     where
         Input: DeserializeOwned,
     {
-        rmp_serde::from_slice(input).map_err(|it| self.mismatch("cannot decode its input", &it))
+        decode(input).map_err(|it| self.mismatch("cannot decode its input", &it))
     }
 
     pub fn encode_result(self, result: &Result<Output, Rejection>) -> Result<Vec<u8>, Error>
@@ -105,8 +105,7 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
         Rejection: DeserializeOwned,
     {
         const WHAT: &str = "has run and may have committed, but its result has another type";
-        let result: Result<_, _> =
-            rmp_serde::from_slice(bytes).map_err(|error| self.mismatch(WHAT, &error))?;
+        let result: Result<_, _> = decode(bytes).map_err(|error| self.mismatch(WHAT, &error))?;
         result.map_err(ProcedureError::Application)
     }
 
@@ -118,11 +117,35 @@ impl<Input, Output, Rejection> Procedure<Input, Output, Rejection> {
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
     const NIL: u8 = 0xc0;
-    let bytes = rmp_serde::to_vec_named(value).map_err(|error| error.to_string())?;
+    let mut bytes = Vec::new();
+    // serde decodes tagged enums and flattened fields as if every format were human-readable.
+    let serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
+    let encoded = value.serialize(&mut serializer.with_human_readable());
+    encoded.map_err(|error| error.to_string())?;
+    check_depth(&bytes)?;
     if bytes.contains(&NIL) && serde_value::to_value(value).is_ok_and(|it| loses_some(&it, false)) {
         return Err("Some(None) and Some(()) would arrive as None: use an enum or a bool".into());
     }
     Ok(bytes)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    check_depth(bytes)?;
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+    T::deserialize(&mut deserializer).map_err(|error| error.to_string())
+}
+
+/// Decoding is recursive, and must not overflow the stack of a node's thread.
+fn check_depth(bytes: &[u8]) -> Result<(), String> {
+    const DEPTH_MAX: usize = 128;
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    deserializer.set_max_depth(DEPTH_MAX);
+    match IgnoredAny::deserialize(&mut deserializer) {
+        Err(rmp_serde::decode::Error::DepthLimitExceeded) => Err(format!(
+            "it is nested {DEPTH_MAX} or more levels deep: use a flat list"
+        )),
+        checked => checked.map(drop).map_err(|error| error.to_string()),
+    }
 }
 
 /// Whether a value has a `Some` whose content is encoded like `None`.

@@ -186,8 +186,8 @@ fn a_node_whose_leader_lacks_the_procedure_runs_its_own() {
 
 #[test]
 fn a_value_that_would_change_on_its_way_is_rejected() {
-    const WRAP: Procedure<Vec<Option<Option<u8>>>, Option<Option<u8>>, Declined> =
-        Procedure::new("wrap");
+    type Nested = Option<Option<u8>>;
+    const WRAP: Procedure<Vec<Nested>, Nested, Declined> = Procedure::new("wrap");
     let node = Node::temporary_with(|it| it.procedure(WRAP, |_, all| Ok(Some(all[0].flatten()))));
     let node = node.unwrap();
     let database = node.database("app").unwrap();
@@ -198,6 +198,34 @@ fn a_value_that_would_change_on_its_way_is_rejected() {
     for input in [vec![Some(Some(1)), Some(None)], vec![None]] {
         assert_eq!(code(database.call(WRAP, &input)), ffi::SQLITE_MISMATCH);
     }
+}
+
+#[test]
+fn a_tagged_enum_arrives_unchanged_unless_it_is_nested_too_deeply() {
+    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    #[serde(tag = "type")]
+    enum Event {
+        Login { from: std::net::IpAddr },
+        Retry { of: Box<Event> },
+    }
+    const REPEAT: Procedure<(Event, u32), Event, Declined> = Procedure::new("repeat");
+    let nest = |event, count| (0..count).fold(event, |of, _| Event::Retry { of: Box::new(of) });
+    let node = Node::temporary_with(|builder| {
+        builder.procedure(REPEAT, move |tx, (event, count)| {
+            tx.execute("INSERT INTO t VALUES (1)", ())?;
+            Ok(nest(event, count))
+        })
+    });
+    let node = node.unwrap();
+    let database = node.database("app").unwrap();
+    database.execute("CREATE TABLE t (x)", ()).unwrap();
+    let from = std::net::Ipv4Addr::LOCALHOST.into();
+    let event = |count| nest(Event::Login { from }, count);
+    assert_eq!(database.call(REPEAT, &(event(100), 20)), Ok(event(120)));
+    for input in [(event(200), 0), (event(0), 200)] {
+        assert_eq!(code(database.call(REPEAT, &input)), ffi::SQLITE_MISMATCH);
+    }
+    assert_eq!(database.execute("DELETE FROM t", ()).unwrap().changes, 1);
 }
 
 #[test]

@@ -10,8 +10,8 @@ use crate::{Result, Waiting};
 
 /// Borrowing the connection costs as much as two statements on the shard.
 const RUNS_BEFORE_BORROWING: u32 = 2;
-/// A request repeats the SQL for each of its rows.
-const REPEATED_SQL_BYTES_MAX: usize = 64 << 10;
+/// A larger row has its own request, whose rejection must not affect earlier rows.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 impl Connection {
     /// Runs an INSERT, UPDATE or DELETE for each of `rows` until one fails, and returns the number
@@ -26,15 +26,17 @@ impl Connection {
         rows: Vec<Vec<Value>>,
         waiting: &mut Waiting,
     ) -> Result<u64> {
-        let is_valid = rows.iter().all(|values| check_count(text, values).is_ok());
         let (mut rows, mut changes) = (rows.into_iter(), 0);
         while rows.len() > 0 {
             self.interrupter.check()?;
-            let executed = if is_valid && rows.len() > 1 && self.sends_together() {
-                let count = REPEATED_SQL_BYTES_MAX.div_ceil(text.sql().len());
-                self.execute_together(text, rows.by_ref().take(count), waiting)
-            } else {
-                self.execute_next(text, rows.next().unwrap_or_default(), waiting)
+            let count = self
+                .sends_together()
+                .then(|| fitting(text, rows.as_slice()));
+            let executed = match count {
+                Some(count @ 2..) => {
+                    self.execute_together(text, rows.by_ref().take(count), waiting)
+                }
+                _ => self.execute_next(text, rows.next().unwrap_or_default(), waiting),
             };
             changes += executed?.changes;
         }
@@ -101,5 +103,35 @@ impl Connection {
     pub fn end_series(&mut self) -> Result<()> {
         self.series_runs = 0;
         Ok((self.borrowed.take()).map_or(Ok(()), BorrowedTransaction::finish)?)
+    }
+}
+
+/// How many of the first rows are valid, and fit into one request. It repeats the SQL for each.
+fn fitting(text: &StatementText, rows: &[Vec<Value>]) -> usize {
+    let bytes_of = |value: &Value| match value {
+        Value::Text(text) => text.len(),
+        Value::Blob(blob) => blob.len(),
+        _ => size_of::<u64>(),
+    };
+    let mut bytes = 0;
+    let fits = |values: &&Vec<Value>| {
+        bytes += text.sql().len() + values.iter().map(bytes_of).sum::<usize>();
+        bytes <= REQUEST_BYTES_MAX && check_count(text, values).is_ok()
+    };
+    rows.iter().take_while(fits).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_or_invalid_row_shares_no_request() {
+        let text = StatementText::new("INSERT INTO t VALUES (?)").unwrap();
+        let small = vec![Value::Null];
+        for other in [vec![Value::Blob(vec![0; REQUEST_BYTES_MAX])], Vec::new()] {
+            let rows = [small.clone(), small.clone(), other, small.clone()];
+            assert_eq!((fitting(&text, &rows), fitting(&text, &rows[2..])), (2, 0));
+        }
     }
 }

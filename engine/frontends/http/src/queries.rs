@@ -229,6 +229,11 @@ pub(super) async fn execute(
         // This is the error of a statement's commit. With any status but 200, gorqlite would send
         // the write again, to the next node.
         Err(error @ Error::OutcomeUnknown) => {
+            // No leader has run a malformed request.
+            let parsed = batch_of(&known, context, usage, request).await;
+            if let Err(invalid @ Rejection::Invalid(_)) = parsed {
+                return rejected(invalid);
+            }
             let results = vec![(StatementResult::Failed(error), 0)];
             respond(
                 http,

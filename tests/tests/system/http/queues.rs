@@ -150,6 +150,19 @@ fn writes_queued_while_the_leader_is_frozen_go_to_the_next_one() {
 }
 
 #[test]
+fn a_malformed_write_has_no_unknown_outcome_if_the_leader_is_frozen() {
+    let (_directory, nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    create_table(&follower);
+    nodes.signal(leader, Signal::STOP);
+    wait_until_it_stands_still(nodes.process_of(leader));
+    for path in ["/db/execute", "/db/execute?queue"] {
+        assert_eq!(ask(&follower, "POST", path, "[5]").status, 400);
+    }
+    nodes.signal(leader, Signal::CONT);
+}
+
+#[test]
 fn wait_reports_once_that_an_earlier_write_has_an_unknown_outcome() {
     let (_directory, _nodes, address) = one_node();
     create_table(&address);

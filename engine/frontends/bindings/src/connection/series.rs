@@ -15,8 +15,8 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 impl Connection {
     /// Runs an INSERT, UPDATE or DELETE for each of `rows` until one fails, and returns the number
-    /// of changes. This continues a series, which [`Connection::end_series`] ends. In a transaction,
-    /// the runs use the calling thread on the leader, and share a round trip elsewhere.
+    /// of changes. This continues a series, which [`Connection::end_series`] ends. In a
+    /// transaction, the runs use the calling thread on the leader, and share round trips elsewhere.
     ///
     /// # Errors
     /// Those of [`Connection::execute`].

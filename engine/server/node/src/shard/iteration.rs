@@ -107,7 +107,7 @@ impl Shard {
             (self.capture_support).update(&self.replica, &self.peers, &self.shards);
             (self.health).update(&self.replica, &self.peers, &self.shards);
             self.snapshot_receiver.tick();
-            self.readers.expire_waiting();
+            self.readers.tick();
             self.watch_memory();
             let is_replicating = self.readers.is_replicating();
             (self.watches).check_replication(&self.handle().watchers, is_replicating);

@@ -194,8 +194,9 @@ impl Readers {
         });
     }
 
-    /// Fails the reads that have waited too long. Called at each tick.
-    pub(crate) fn expire_waiting(&self) {
+    /// Fails the reads that have waited too long for an index, and finds threads for the others.
+    pub(crate) fn tick(&self) {
+        self.threads.tick();
         self.keep_waiting(|waiting| Instant::now() < waiting.deadline);
     }
 

@@ -11,6 +11,8 @@ use ringlite::{Database, Error, Node, ReadLevel, Statements as _, params};
 const COUNT: &str = "SELECT count(*) FROM t";
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+/// More reads than a shard has threads for.
+const MANY_READS: usize = 300;
 
 fn count(database: &Database, level: ReadLevel) -> Result<i64, Error> {
     let rows = database.query_with(level, COUNT, ())?;
@@ -96,7 +98,6 @@ fn every_node_reads_what_it_has_applied() {
     }
 }
 
-/// There are fewer threads for reads than wait here.
 #[test]
 fn reads_that_wait_for_an_index_hold_up_no_others() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -107,7 +108,7 @@ fn reads_that_wait_for_an_index_hold_up_no_others() {
     let later = node.status().unwrap().commit.0 + 20;
     let read = |index_min| database.query_with_async(at_least(index_min), COUNT, ());
     block_on(async {
-        let mut waiting: Vec<_> = (0..100).map(|_| Box::pin(read(later))).collect();
+        let mut waiting: Vec<_> = (0..MANY_READS).map(|_| Box::pin(read(later))).collect();
         for read in &mut waiting {
             assert!(poll_once(read).await.is_none());
         }
@@ -126,7 +127,6 @@ fn reads_that_wait_for_an_index_hold_up_no_others() {
     });
 }
 
-/// There are fewer threads for reads than are given up here, and these have no end.
 #[test]
 fn reads_that_nobody_awaits_any_more_hold_up_no_others() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -134,13 +134,33 @@ fn reads_that_nobody_awaits_any_more_hold_up_no_others() {
     let database = node.database("app").unwrap();
     let read = |sql| database.query_with_async(ReadLevel::LOCAL, sql, ());
     block_on(read("SELECT 1")).unwrap();
-    for _ in 0..100 {
+    for _ in 0..MANY_READS {
         assert!(block_on(poll_once(read(ENDLESS))).is_none());
     }
     let began = Instant::now();
     block_on(read("SELECT 1")).unwrap();
     // Long before the limit of those.
     assert!(began.elapsed() < Duration::from_secs(20));
+}
+
+#[test]
+fn a_short_read_ends_before_the_long_ones_that_occupy_the_pool() {
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = Node::builder(data.path()).start().unwrap();
+    let database = node.database("app").unwrap();
+    let read = |sql| database.query_with_async(ReadLevel::LOCAL, sql, ());
+    block_on(async {
+        read("SELECT 1").await.unwrap();
+        // A shard keeps 32 threads.
+        let mut long: Vec<_> = (0..33).map(|_| Box::pin(read(ENDLESS))).collect();
+        for read in &mut long {
+            assert!(poll_once(read).await.is_none());
+        }
+        read("SELECT 1").await.unwrap();
+        for read in &mut long {
+            assert!(poll_once(read).await.is_none());
+        }
+    });
 }
 
 #[test]

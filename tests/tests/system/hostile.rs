@@ -121,7 +121,7 @@ fn reads_whose_clients_have_left_hold_up_no_others() {
     };
     let endless =
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
-    for _ in 0..100 {
+    for _ in 0..300 {
         RawConnection::client(&victim.address).say(&read(endless));
     }
     let begun = Instant::now();

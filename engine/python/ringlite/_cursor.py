@@ -7,7 +7,7 @@ import functools
 import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from . import _converters, _native
 from ._adapters import for_adapters, overridden_types
@@ -196,8 +196,7 @@ class Cursor:
         """
         connection = self._connection
         turn, losses = self._turn_and_losses()
-        with turn:
-            self._forget()
+        with turn, self._refusing_fetches():
             connection._session.check_losses(losses)
             statement = cached_statement(sql)
             if not statement.changes_rows:
@@ -221,6 +220,20 @@ class Cursor:
                 changes = session.execute_many(statement, parameters, autocommit)
             self._rowcount = changes
         return self
+
+    @contextlib.contextmanager
+    def _refusing_fetches(self) -> Iterator[None]:
+        """Discards the result. An iterable that reads it meanwhile would otherwise seem empty."""
+
+        def refuse() -> NoReturn:
+            raise ProgrammingError("executemany cannot read its own cursor: use another one")
+
+        self._forget()
+        self._rows = iter(refuse, None)
+        try:
+            yield
+        finally:
+            self._rows = _NO_ROWS
 
     def executescript(self, script: str, /) -> Self:
         """Runs statements until one fails.

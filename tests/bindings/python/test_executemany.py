@@ -28,6 +28,17 @@ def test_a_failure_that_rolls_back_commits_nothing(db: ringlite.Connection) -> N
     assert ids(db) == []
 
 
+def test_its_own_cursor_is_refused_as_the_source_of_rows(db: ringlite.Connection) -> None:
+    cursor = db.cursor()
+    for rows in [cursor, (row for row in cursor)]:
+        cursor.execute("VALUES (1), (2)")
+        with pytest.raises(ringlite.ProgrammingError, match="own cursor"):
+            cursor.executemany(INSERT, rows)
+        assert cursor.fetchall() == []
+    cursor.executemany(INSERT, cursor.execute("VALUES (1), (2)").fetchall())
+    assert ids(db) == [1, 2]
+
+
 def test_the_iterator_may_use_the_connection_and_raise(db: ringlite.Connection) -> None:
     def rows() -> Iterator[tuple[int]]:
         for number in range(1, 13):

@@ -266,6 +266,49 @@ fn a_transaction_that_runs_at_its_deadline_is_rolled_back() {
 }
 
 #[test]
+fn a_call_returns_at_its_deadline_while_its_closure_is_blocked() {
+    let cluster = Cluster::start_each(|_, it| patient(it));
+    for node in [cluster.leader(), cluster.followers()[0]] {
+        let database = node.database("app").unwrap();
+        let urgent = || database.with_deadline(Instant::now() + Duration::from_millis(500));
+        let (_release, held) = flume::bounded::<()>(0);
+        let (ends, ended) = flume::unbounded();
+        let block = move || {
+            let _ = held.recv_timeout(Duration::from_secs(20));
+            let _ = ends.send(());
+            Ok::<_, Error>(())
+        };
+        let blocks = block.clone();
+        assert!(block_on(urgent().write_async(move |_| blocks())).is_err());
+        let level = ringlite::ReadLevel::Linearizable;
+        assert!(block_on(urgent().read_async(level, move |_| block())).is_err());
+        assert!(ended.is_empty());
+    }
+}
+
+#[test]
+fn an_interrupt_stops_the_statement_of_a_closure() {
+    let cluster = Cluster::start_each(|_, it| patient(it));
+    for node in [cluster.leader(), cluster.followers()[0]] {
+        let database = node.database("app").unwrap();
+        let blocking = || database.write(|tx| tx.query_row(ENDLESS, (), |_| Ok(())));
+        let on_a_thread =
+            || block_on(database.write_async(|tx| tx.query_row(ENDLESS, (), |_| Ok(()))));
+        for write in [&blocking as &(dyn Fn() -> _ + Sync), &on_a_thread] {
+            let error = std::thread::scope(|scope| {
+                let writer = scope.spawn(write);
+                while !writer.is_finished() {
+                    std::thread::sleep(Duration::from_millis(100));
+                    database.interrupt_handle().interrupt();
+                }
+                writer.join().unwrap().unwrap_err()
+            });
+            assert_eq!(error.to_string(), Error::interrupted().to_string());
+        }
+    }
+}
+
+#[test]
 fn an_idle_transaction_loses_the_write_lock_at_its_deadline() {
     let cluster = Cluster::start_each(|_, it| patient(it).busy_timeout(Duration::from_secs(60)));
     for node in [cluster.leader(), cluster.followers()[0]] {

@@ -96,6 +96,7 @@ impl NodeSession {
             // An error here comes after the whole wait for a leader.
             let begun = block_on(self.begin_write(settings, &[], mode));
             let transaction = begun.map_err(Failure::Final)?;
+            self.closures.include(transaction.session());
             let writing = Writing::enter(&self.shard().readers, self.database());
             let result = work(Connection::Write(&transaction));
             drop(writing);
@@ -179,6 +180,7 @@ impl NodeSession {
             return Err(Failure::NotExecuted);
         }
         let transaction = self.try_begin_write(settings, options).await?;
+        self.closures.include(transaction.session());
         let ran = self.on_worker(work, move |work, cancellation| {
             let session = transaction.session();
             let _writing = Writing::enter(&session.shard().readers, session.database());
@@ -213,7 +215,8 @@ impl NodeSession {
         Ok((permit, options))
     }
 
-    /// Calls `run` with the closure, on a thread. Dropping the future cancels it.
+    /// Calls `run` with the closure, on a thread. Dropping the future cancels it, and so does the
+    /// deadline.
     async fn on_worker<Work: Send + 'static, R: Send + 'static>(
         &self,
         work: &Arc<Mutex<Work>>,
@@ -226,7 +229,8 @@ impl NodeSession {
             let _logs = cores.move_thread();
             span.run(|| run(&mut lock(&work), &cancellation))
         });
-        ran.await.map_err(Failure::Final)
+        let ran = self.until_deadline(ran).await.ok_or(Error::interrupted());
+        ran.flatten().map_err(Failure::Final)
     }
 
     /// Runs `work` in a read-only transaction.

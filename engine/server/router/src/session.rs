@@ -73,6 +73,10 @@ pub struct InterruptHandle {
 }
 
 impl InterruptHandle {
+    pub(crate) fn has_session(&self) -> bool {
+        self.calls.strong_count() > 0
+    }
+
     /// Cancels the statement that is running or waiting for the write lock, and reads at any level.
     /// They fail with `SQLITE_INTERRUPT`. Does nothing if no statement is running.
     pub fn interrupt(&self) {

@@ -4,10 +4,11 @@ use std::sync::{Arc, OnceLock};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use futures_lite::future::{block_on, poll_once};
+use futures_lite::future::{block_on, or, poll_once};
 use ringlite::rusqlite::ffi;
 use ringlite::{
-    Batch, Database, Error, ErrorKind, Node, NodeBuilder, Procedure, ProcedureError, Statements,
+    Batch, Database, Error, ErrorKind, Node, NodeBuilder, Procedure, ProcedureError, ReadLevel,
+    Statements,
 };
 
 use crate::embedded_cluster::Cluster;
@@ -192,7 +193,7 @@ fn an_async_closure_runs_in_the_span_of_its_caller() {
         for node in [cluster.leader(), cluster.followers()[0]] {
             let database = node.database("app").unwrap();
             assert_eq!(block_on(database.write_async(current)), Ok(Some("request")));
-            let read = database.read_async(ringlite::ReadLevel::Linearizable, current);
+            let read = database.read_async(ReadLevel::Linearizable, current);
             assert_eq!(block_on(read), Ok(Some("request")));
         }
     });
@@ -280,31 +281,76 @@ fn a_call_returns_at_its_deadline_while_its_closure_is_blocked() {
         };
         let blocks = block.clone();
         assert!(block_on(urgent().write_async(move |_| blocks())).is_err());
-        let level = ringlite::ReadLevel::Linearizable;
+        let level = ReadLevel::Linearizable;
         assert!(block_on(urgent().read_async(level, move |_| block())).is_err());
         assert!(ended.is_empty());
     }
 }
 
 #[test]
-fn an_interrupt_stops_the_statement_of_a_closure() {
-    let cluster = Cluster::start_each(|_, it| patient(it));
+fn a_read_closure_that_waits_for_a_thread_returns_at_its_deadline() {
+    let (_node, database) = start(|it| it);
+    let (_release, held) = flume::bounded::<()>(0);
+    let (ends, ended) = flume::unbounded();
+    let block = || {
+        let (held, ends) = (held.clone(), ends.clone());
+        Box::pin(database.read_async(ReadLevel::LOCAL, move |_| {
+            let _ = held.recv_timeout(Duration::from_secs(20));
+            let _ = ends.send(());
+            Ok(())
+        }))
+    };
+    // After this, the first poll of a read starts it.
+    database
+        .query_with(ReadLevel::LOCAL, "SELECT 1", ())
+        .unwrap();
+    // As many as a shard has threads for.
+    let mut blocked = [(); 32].map(|()| block());
+    for read in &mut blocked {
+        assert!(block_on(poll_once(read)).is_none());
+    }
+    let urgent = database.with_deadline(Instant::now() + Duration::from_millis(100));
+    let read = urgent.read_async(ReadLevel::LOCAL, |_| Ok(()));
+    let others = async {
+        ended.recv_async().await.unwrap();
+        panic!("it has waited for another closure");
+    };
+    assert!(block_on(or(read, others)).unwrap_err().is_interrupt());
+}
+
+fn endless(transaction: &impl Statements) -> Result<(), Error> {
+    transaction.query_as::<i64>(ENDLESS, ()).map(drop)
+}
+
+/// Interrupts a handle until this call on it has failed for that reason.
+fn interrupt(database: &Database, call: impl FnOnce() -> Result<(), Error> + Send) {
+    let error = std::thread::scope(|scope| {
+        let caller = scope.spawn(call);
+        while !caller.is_finished() {
+            std::thread::sleep(Duration::from_millis(100));
+            database.interrupt_handle().interrupt();
+        }
+        caller.join().unwrap().unwrap_err()
+    });
+    assert_eq!(error, Error::interrupted());
+}
+
+#[test]
+fn an_interrupt_stops_a_closure_that_runs_or_waits_for_the_lock() {
+    let cluster = Cluster::start_each(|_, it| patient(it).busy_timeout(Duration::from_secs(30)));
+    let leader = cluster.leader().database("app").unwrap();
+    cluster.leader().database("other").unwrap();
     for node in [cluster.leader(), cluster.followers()[0]] {
         let database = node.database("app").unwrap();
-        let blocking = || database.write(|tx| tx.query_row(ENDLESS, (), |_| Ok(())));
-        let on_a_thread =
-            || block_on(database.write_async(|tx| tx.query_row(ENDLESS, (), |_| Ok(()))));
-        for write in [&blocking as &(dyn Fn() -> _ + Sync), &on_a_thread] {
-            let error = std::thread::scope(|scope| {
-                let writer = scope.spawn(write);
-                while !writer.is_finished() {
-                    std::thread::sleep(Duration::from_millis(100));
-                    database.interrupt_handle().interrupt();
-                }
-                writer.join().unwrap().unwrap_err()
-            });
-            assert_eq!(error.to_string(), Error::interrupted().to_string());
+        for is_locked in [false, true] {
+            let _holder = is_locked.then(|| leader.begin().unwrap());
+            interrupt(&database, || database.write(|tx| endless(tx)));
+            let write = database.write_async(|tx| endless(tx));
+            interrupt(&database, || block_on(write));
         }
+        // The leader serves its reads.
+        let both = database.with_attached(&["other"]);
+        interrupt(&both, || both.read(ReadLevel::LOCAL, |tx| endless(tx)));
     }
 }
 

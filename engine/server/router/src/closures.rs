@@ -94,9 +94,9 @@ impl NodeSession {
                 return block_on(self.await_commit(speculative, reply.wait(), mode));
             }
             // An error here comes after the whole wait for a leader.
-            let begun = block_on(self.begin_write(settings, &[], mode));
+            let session = || self.for_closure(SessionOptions::TRANSACTION, settings);
+            let begun = block_on(self.begin_write(session, mode));
             let transaction = begun.map_err(Failure::Final)?;
-            self.closures.include(transaction.session());
             let writing = Writing::enter(&self.shard().readers, self.database());
             let result = work(Connection::Write(&transaction));
             drop(writing);
@@ -180,7 +180,6 @@ impl NodeSession {
             return Err(Failure::NotExecuted);
         }
         let transaction = self.try_begin_write(settings, options).await?;
-        self.closures.include(transaction.session());
         let ran = self.on_worker(work, move |work, cancellation| {
             let session = transaction.session();
             let _writing = Writing::enter(&session.shard().readers, session.database());
@@ -271,7 +270,8 @@ impl NodeSession {
                 };
                 let (snapshot, session) =
                     (self.snapshot(level, Mode::Async).await?, Arc::clone(self));
-                let thread = self.shard().read_closures.acquire_arc().await;
+                let thread = self.until_deadline(self.shard().read_closures.acquire_arc());
+                let thread = thread.await.ok_or_else(Error::interrupted)?;
                 let read = self.on_worker(&work, move |work, cancellation| {
                     let _thread = thread;
                     session.read_snapshot(&snapshot, Some(cancellation), work)

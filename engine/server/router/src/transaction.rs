@@ -54,19 +54,25 @@ impl NodeSession {
     pub async fn begin(&self, others: &[&str], mode: Mode) -> Result<Transaction> {
         self.check_write()?;
         let settings = self.calls.settings_for_transaction();
-        self.begin_write(settings, others, mode).await
+        let session = || self.derive(SessionOptions::TRANSACTION, settings, others);
+        self.begin_write(session, mode).await
+    }
+
+    /// A session for the transaction of a closure. This one's interrupts reach it.
+    pub(crate) fn for_closure(&self, options: SessionOptions, settings: Settings) -> Self {
+        let session = self.derive(options, settings, &[]);
+        self.closures.include(&session);
+        session
     }
 
     pub(crate) async fn begin_write(
         &self,
-        settings: Settings,
-        others: &[&str],
+        new_session: impl Fn() -> Self,
         mode: Mode,
     ) -> Result<Transaction> {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            let session = self.derive(SessionOptions::TRANSACTION, settings, others);
-            let attempted = Transaction::begin(session, BEGIN_WRITE, mode).await;
+            let attempted = Transaction::begin(new_session(), BEGIN_WRITE, mode).await;
             if let Some(begun) = route.settle(attempted) {
                 return begun;
             }
@@ -80,18 +86,14 @@ impl NodeSession {
         settings: Settings,
         options: SessionOptions,
     ) -> Attempted<Transaction> {
-        Transaction::begin(
-            self.derive(options, settings, &[]),
-            BEGIN_WRITE,
-            Mode::Async,
-        )
-        .await
+        let session = self.for_closure(options, settings);
+        Transaction::begin(session, BEGIN_WRITE, Mode::Async).await
     }
 
     /// One attempt to start a read-only transaction on the leader.
     pub(crate) async fn try_begin_read(&self, mode: Mode) -> Attempted<Transaction> {
         let settings = self.calls.settings().for_reads();
-        let session = self.derive(SessionOptions::TRANSACTION, settings, &[]);
+        let session = self.for_closure(SessionOptions::TRANSACTION, settings);
         Transaction::begin(session, BEGIN_READ, mode).await
     }
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import bisect
 import json
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from . import _converters, _native
@@ -28,10 +28,11 @@ class BatchStatement(NamedTuple):
 BatchItem = str | tuple[str, Parameters] | tuple[str, Parameters, int | None]
 
 
-def run_batch(connection: Connection, items: Iterable[BatchItem]) -> list[Cursor]:
+def run_batch(connection: Connection, items: Sequence[BatchItem]) -> list[Cursor]:
     """Implements Connection.batch."""
-    if isinstance(items, str):
-        raise TypeError("a batch is a list of statements, not one str")
+    # A generator could change an item's parameters before they are bound.
+    if isinstance(items, str) or not isinstance(items, Sequence):
+        raise TypeError(f"a batch is a list of statements, not a {type(items).__name__}")
     given = [BatchStatement(it) if isinstance(it, str) else BatchStatement(*it) for it in items]
     sent: list[tuple[_native.Statement, object, int | None]] = []
     # The place of each given statement among those. A query for its column types may follow it.

@@ -4,7 +4,7 @@ import contextlib
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Literal, NoReturn, Self, overload
 
 from . import _errors, _native, _process
@@ -314,7 +314,7 @@ class Connection:
         """Calls Cursor.executescript on a new cursor."""
         return Cursor(self).executescript(script)
 
-    def batch(self, statements: Iterable[BatchItem], /) -> list[Cursor]:
+    def batch(self, statements: Sequence[BatchItem], /) -> list[Cursor]:
         """Runs statements as one transaction in one round trip, and returns a cursor for each.
 
         Each is SQL, (sql, parameters) or a BatchStatement. They commit together, exactly once, or

@@ -1,6 +1,7 @@
 """Batches, on the leader, on a follower and over a URL."""
 
 import datetime
+from typing import Any
 
 import pytest
 import ringlite
@@ -14,6 +15,18 @@ def db(connect: Connect) -> ringlite.Connection:
     db = connect()
     db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, name DATE)")
     return db
+
+
+def test_a_generator_is_refused_since_it_may_reuse_its_parameters(db: ringlite.Connection) -> None:
+    def statements() -> Any:
+        row = [None, ""]
+        for row[1] in "abc":
+            yield INSERT, row
+
+    for given in [statements(), "SELECT 1"]:
+        with pytest.raises(TypeError, match="list of statements"):
+            db.batch(given)
+    assert ids(db) == []
 
 
 def test_each_statement_has_a_cursor(db: ringlite.Connection) -> None:

@@ -61,6 +61,12 @@ fn numbers(database: &Database) -> Vec<i64> {
         .unwrap()
 }
 
+fn metric(node: &Node, name: &str) -> i64 {
+    let all = block_on(ringlite::http::metrics(node));
+    let line = all.lines().find(|line| line.starts_with(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
 #[test]
 fn all_kinds_of_writes_run_in_the_order_of_their_arrival() {
     let (_node, database) = start(patient);
@@ -106,11 +112,7 @@ fn all_kinds_of_writes_time_out_behind_a_closure_of_their_own_handle() {
 #[test]
 fn the_metrics_count_commits_waiting_writers_and_timeouts() {
     let (node, database) = start(|it| patient(it).busy_timeout(Duration::from_secs(2)));
-    let metric = |name: &str| {
-        let all = block_on(ringlite::http::metrics(&node));
-        let line = all.lines().find(|line| line.starts_with(name)).unwrap();
-        line.rsplit(' ').next().unwrap().parse::<i64>().unwrap()
-    };
+    let metric = |name| metric(&node, name);
     let before = metric("ringlite_commits_total");
     (0..3).for_each(|_| block_on(insert(&database, 1)).unwrap());
     (0..3).for_each(|_| block_on(insert(&database, 2)).unwrap());
@@ -366,6 +368,29 @@ fn an_idle_transaction_loses_the_write_lock_at_its_deadline() {
         assert!(idle.and_then(ringlite::OpenTransaction::commit).is_err());
         assert!(!numbers(&database).contains(&1));
     }
+}
+
+#[test]
+fn a_batch_keeps_its_attached_databases_while_it_waits_for_the_lock() {
+    let (node, database) = start(patient);
+    let other = node.database("other").unwrap();
+    other.execute_batch("CREATE TABLE t (x)").unwrap();
+    let both = database.with_attached(&["other"]);
+    let holder = database.begin().unwrap();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| {
+            let mut batch = Batch::new();
+            batch.push(INSERT, [1]);
+            both.batch(batch.push("INSERT INTO other.t VALUES (2)", ()))
+        });
+        while metric(&node, "ringlite_waiting_writers") == 0 {
+            assert!(!waiter.is_finished());
+        }
+        holder.commit().unwrap();
+        waiter.join().unwrap().unwrap();
+    });
+    other.execute(INSERT, [3]).unwrap();
+    assert_eq!((numbers(&database), numbers(&other)), (vec![1], vec![2, 3]));
 }
 
 #[test]

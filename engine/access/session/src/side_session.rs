@@ -50,7 +50,7 @@ impl<S: ExclusiveSession> SideSession<S> {
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
         let (settings, mut side) = (owner.calls().settings_for_transaction(), lock(&self.0));
-        // Attached databases are gone with the connection that a batch has used.
+        // A connection with attached databases keeps what a batch has left in it.
         side.take_if(|(had, it)| {
             *had != settings || it.calls().has_private_state() || !it.scope().attached.is_empty()
         });

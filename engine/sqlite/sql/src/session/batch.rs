@@ -103,13 +103,11 @@ impl SqlSession {
     }
 
     /// Whether a batch should start again once it has the write lock. On a worker it does not,
-    /// since it would repeat a slow read while it holds that lock. Nor does it with attached
-    /// databases, which another connection would lack.
+    /// since it would repeat a slow read while it holds that lock.
     fn waits_without_connection(&self, batch: &Batch) -> bool {
         batch.is_transaction
             && self.in_transaction()
             && !self.has_write_lock()
-            && !self.connection.has_attached()
             && !self.connection.watch().placement.is_off_loop()
     }
 

@@ -233,8 +233,10 @@ impl SqlSession {
         if self.in_transaction() || self.cursor.is_some() {
             return IdleSession::Connected(self);
         }
-        // What a closure has left is not for the next one.
-        if self.was_exposed || self.is_isolated && !(is_configured && self.is_reusable()) {
+        // What a closure has left is not for the next one. A session with attached databases runs
+        // only one batch, and each attempt of that needs them.
+        let is_shared_by_calls = self.is_isolated && !self.connection.has_attached();
+        if self.was_exposed || is_shared_by_calls && !(is_configured && self.is_reusable()) {
             return IdleSession::Bare(self.session);
         }
         if !self.session.pool.is_shared() || self.connection.has_own_state() {

@@ -349,6 +349,10 @@ fn a_member_that_has_received_only_some_shards_is_not_recovered() {
 fn a_new_member_that_has_only_the_oldest_entries_is_not_recovered() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    // The leader retains its log for an absent member, so the new one gets no snapshot.
+    let absent = nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
+    nodes.kill(absent);
     let mut client = nodes.leader();
     client.open(DATABASE).unwrap();
     client.execute("CREATE TABLE t (a)", &[]).unwrap();
@@ -360,18 +364,18 @@ fn a_new_member_that_has_only_the_oldest_entries_is_not_recovered() {
         ..Valve::default()
     });
     valve.pass(Passes::Nothing);
-    nodes.add(|address| valve.before(address));
-    nodes.join_as(MEMBER);
+    let member = nodes.add(|address| valve.before(address));
+    nodes.join_as(member);
     wait_until("the first entries", || {
-        let words = nodes.words(MEMBER);
+        let words = nodes.words(member);
         words
             .contains("the format level")
             .then_some(())
             .ok_or(words)
     });
     nodes.kill(LEADER);
-    nodes.stop(MEMBER);
-    let recovery = ringlite(&["recover", "--yes"], &nodes.nodes[MEMBER].data);
+    nodes.stop(member);
+    let recovery = ringlite(&["recover", "--yes"], &nodes.nodes[member].data);
     assert!(recovery.refusal().contains("only the oldest"));
 }
 

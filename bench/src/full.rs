@@ -13,7 +13,7 @@ pub(crate) fn loads(kind: Kind) -> &'static [(Workload, &'static [usize])] {
     const BOTH: &[usize] = &[1, 64];
     const SEVERAL: &[usize] = &[1, 4, 64];
     match kind {
-        Kind::SqliteNormal => &[],
+        Kind::SqliteNormal | Kind::OverHrana => &[],
         Kind::Served { nodes: 1 } => &[(Read, &[64])],
         Kind::Leased | Kind::EmbeddedLeased => &[(Read, BOTH)],
         Kind::SharedHandle { .. } => &[(Insert, &[64])],

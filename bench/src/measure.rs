@@ -95,6 +95,7 @@ impl Subject {
             "ringlite-backup" => ("Ringlite", ", continuous backup"),
             "ringlite-capture" => ("Ringlite", ", change capture"),
             "ringlite-http" => ("Ringlite", ""),
+            "ringlite-hrana" => ("Ringlite", ", Hrana"),
             other => (other, ""),
         };
         let nodes = match self.nodes {

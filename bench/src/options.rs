@@ -112,8 +112,8 @@ pub(crate) struct Selection {
     ])]
     pub(crate) targets: bool,
     /// These systems: sqlite-full, sqlite-normal, ringlite, ringlite-lease, ringlite-tls,
-    /// ringlite-http, ringlite-shared, ringlite-follower, ringlite-backup, ringlite-capture,
-    /// dqlite, rqlite, etcd, hiqlite
+    /// ringlite-http, ringlite-hrana, ringlite-shared, ringlite-follower, ringlite-backup,
+    /// ringlite-capture, dqlite, rqlite, etcd, hiqlite
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
     /// These workloads: indexed, insert-100, insert-returning, insert-follower, upsert-1k, read,

@@ -134,6 +134,26 @@ fn a_shared_handle_is_measured_at_the_leader_and_at_a_follower() {
 }
 
 #[test]
+fn both_apis_over_http_run_each_shape_of_request() {
+    let directory = tempfile::tempdir_in(".").unwrap();
+    let run = bench(
+        directory.path(),
+        "--systems ringlite-http,ringlite-hrana --connections 2 --seconds 0.2 --tables 3 \
+         --workloads insert-returning,insert-follower,read-100-rows,ten-rows",
+    );
+    let words = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{words}");
+    let objects = objects(&run.stdout);
+    for system in ["ringlite-http", "ringlite-hrana"] {
+        let measures = of(&objects, system, "http", 3);
+        assert_eq!(measures.len(), 4, "{system}: {words}");
+        for measure in measures {
+            assert_eq!(measure["errors"], 0, "{measure}: {words}");
+        }
+    }
+}
+
+#[test]
 fn a_killed_and_a_frozen_leader_are_measured_through_each_interface() {
     let directory = tempfile::tempdir_in(".").unwrap();
     let options = "--full --systems ringlite,ringlite-http --only=-leader --repetitions 1";

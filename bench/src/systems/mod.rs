@@ -7,6 +7,7 @@ mod etcd;
 mod external;
 mod grpc;
 mod hiqlite;
+mod hrana;
 mod http;
 mod linked;
 mod remote;
@@ -33,6 +34,7 @@ pub(crate) use server::Server;
 pub(crate) use sqlite::build_file;
 
 use self::dqlite_wire::Connection;
+use self::hrana::Hrana;
 use crate::error::{LoadError, MeasureError};
 use crate::load::Load;
 use crate::network::Network;
@@ -101,6 +103,8 @@ pub(crate) enum Kind {
     Secured,
     /// Three nodes of Ringlite, whose clients speak HTTP as those of rqlite do.
     OverHttp,
+    /// Three nodes of Ringlite, whose clients speak Hrana.
+    OverHrana,
     /// Three nodes of Ringlite with the continuous backup, into a directory on their disk.
     BackedUp,
     /// Three nodes of Ringlite that capture the changes of all tables.
@@ -129,7 +133,7 @@ pub(crate) enum Presence {
 
 impl Kind {
     /// All of them.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::SqliteFull,
         Self::SqliteNormal,
         Self::Embedded { nodes: 1 },
@@ -142,6 +146,7 @@ impl Kind {
         Self::Leased,
         Self::Secured,
         Self::OverHttp,
+        Self::OverHrana,
         Self::BackedUp,
         Self::Captured,
         Self::Dqlite,
@@ -161,6 +166,7 @@ impl Kind {
             Self::SharedHandle { leads: false } => "ringlite-follower",
             Self::Secured => "ringlite-tls",
             Self::OverHttp => "ringlite-http",
+            Self::OverHrana => "ringlite-hrana",
             Self::BackedUp => "ringlite-backup",
             Self::Captured => "ringlite-capture",
             Self::Dqlite => "dqlite",
@@ -194,7 +200,7 @@ impl Kind {
             | Self::BackedUp
             | Self::Captured
             | Self::Dqlite => "tcp",
-            Self::OverHttp | Self::Rqlite => "http",
+            Self::OverHttp | Self::OverHrana | Self::Rqlite => "http",
             Self::Etcd => "grpc",
         }
     }
@@ -214,6 +220,7 @@ impl Kind {
             self,
             Self::Secured
                 | Self::OverHttp
+                | Self::OverHrana
                 | Self::SharedHandle { .. }
                 | Self::BackedUp
                 | Self::Captured
@@ -274,7 +281,8 @@ impl Kind {
             Self::Embedded { .. }
             | Self::SharedHandle { .. }
             | Self::Served { .. }
-            | Self::OverHttp => served::SETTINGS,
+            | Self::OverHttp
+            | Self::OverHrana => served::SETTINGS,
             Self::EmbeddedLeased | Self::Leased => served::SETTINGS_LEASED,
             Self::Secured => secured::SETTINGS,
             Self::BackedUp => served::SETTINGS_BACKED_UP,
@@ -336,6 +344,7 @@ impl Kind {
             }
             Self::Secured => Box::new(secured::start(directory)?),
             Self::OverHttp => Box::new(served::start::<Rqlite>(directory, nodes, &[], network)?),
+            Self::OverHrana => Box::new(served::start::<Hrana>(directory, nodes, &[], network)?),
             Self::BackedUp => Box::new(served::start_backed_up(directory, network)?),
             Self::Captured => Box::new(served::start_captured(directory, network)?),
             Self::Dqlite => Box::new(dqlite::start(program(), directory, network)?),

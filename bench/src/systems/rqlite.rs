@@ -50,7 +50,7 @@ pub(super) fn arguments(
 
 /// A connection to the leader.
 pub(crate) struct Rqlite {
-    http: Http,
+    pub(super) http: Http,
 }
 
 #[derive(Deserialize)]

@@ -92,11 +92,14 @@ fn write_counts(out: &mut JsonWriter, executed: Executed, form: Form) -> bool {
     let (rowid, changes) = (executed.last_insert_rowid, executed.changes);
     let mut comma = "";
     if rowid != 0 {
-        out.display(format_args!("\"last_insert_id\":{rowid}"));
+        out.raw("\"last_insert_id\":");
+        out.integer(rowid);
         comma = ",";
     }
     if changes != 0 {
-        out.display(format_args!("{comma}\"rows_affected\":{changes}"));
+        out.raw(comma);
+        out.raw("\"rows_affected\":");
+        out.integer(changes);
         comma = ",";
     }
     if form.is_associative {
@@ -225,7 +228,7 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_
     match time.as_deref().map_or(value, ValueRef::from) {
         ValueRef::Null => out.raw("null"),
         ValueRef::Integer(value) if field.is_boolean => out.display(value > 0),
-        ValueRef::Integer(value) => out.raw(itoa::Buffer::new().format(value)),
+        ValueRef::Integer(value) => out.integer(value),
         ValueRef::Real(value) => write_real(out, value),
         ValueRef::Text(text) => out.string(text).await,
         ValueRef::Blob(blob) if field.has_text_blobs && std::str::from_utf8(blob).is_ok() => {

@@ -247,7 +247,9 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>) {
     match value {
         ValueRef::Null => out.raw(r#"{"type":"null""#),
         ValueRef::Integer(integer) => {
-            out.display(format_args!(r#"{{"type":"integer","value":"{integer}""#));
+            out.raw(r#"{"type":"integer","value":""#);
+            out.integer(integer);
+            out.raw("\"");
         }
         // The protocol has no other notation for an infinity.
         ValueRef::Real(real) if real.is_infinite() => out.raw(r#"{"type":"float","value":null"#),

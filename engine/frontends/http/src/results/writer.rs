@@ -61,6 +61,11 @@ impl JsonWriter {
         let _ = write!(self, "{json}");
     }
 
+    /// Writes an integer, faster than [`Self::display`].
+    pub(in super::super) fn integer(&mut self, integer: impl itoa::Integer) {
+        self.raw(itoa::Buffer::new().format(integer));
+    }
+
     /// Pauses until hyper wants more, if a chunk is full.
     pub(in super::super) async fn flush_if_full(&mut self) {
         if self.chunk.len() >= CHUNK_BYTES {
@@ -94,8 +99,8 @@ impl JsonWriter {
     pub(in super::super) async fn string(&mut self, text: &[u8]) {
         self.raw("\"");
         for mut rest in text.chunks(SLICE_BYTES) {
-            let needs_escape = |byte: &u8| matches!(byte, b'"' | b'\\' | ..0x20);
-            // Unlike a search, this is vectorised.
+            // The fold is vectorised, unlike a search, but only if this has no branches.
+            let needs_escape = |&byte: &u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
             let has_any = (rest.iter()).fold(false, |has_any, byte| has_any | needs_escape(byte));
             while has_any && let Some(at) = rest.iter().position(needs_escape) {
                 self.push(&rest[..at]);

@@ -16,6 +16,7 @@ use ringlite_types::{
 use rusqlite::ffi;
 
 use super::RunLimits;
+use super::depth::guarded;
 use super::reader::check_read;
 use super::session::{ExpectedParameters, Running, SqlSession, Stop};
 
@@ -180,13 +181,17 @@ impl Direct {
             check_read(&wanted, parameters).map(|()| parameters.to_vec())
         })?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        while let Some((row, row_bytes)) = running.next_sized_row()? {
-            if bytes > bytes_max {
-                return Err(running.reject()?);
+        // Otherwise each step would switch stacks.
+        guarded(|| {
+            while let Some((row, row_bytes)) = running.next_sized_row()? {
+                if bytes > bytes_max {
+                    return Err(running.reject()?);
+                }
+                bytes += row_bytes;
+                rows.push(row);
             }
-            bytes += row_bytes;
-            rows.push(row);
-        }
+            Ok(())
+        })?;
         Ok(RowBatch {
             columns: Arc::clone(&running.columns),
             rows,

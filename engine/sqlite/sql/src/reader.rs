@@ -18,6 +18,7 @@ use rusqlite::ffi;
 use super::RunLimits;
 use super::access::Access;
 use super::authorizer::Policy;
+use super::depth::guarded;
 use super::direct::Direct;
 use super::run::{self, Begun, Finished, Paused, Resumed, Returned, Stacks};
 use super::schemas::SessionDatabase;
@@ -286,19 +287,15 @@ impl Reader {
             complete: true,
         };
         let mut bytes = 0;
-        let read = loop {
-            match session.next_row(&mut running) {
-                Ok(Some((row, row_bytes))) => {
-                    if let Err(error) = admit(bytes) {
-                        break Err(error);
-                    }
-                    bytes += row_bytes;
-                    batch.rows.push(row);
-                }
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
+        // Otherwise each step would switch stacks.
+        let read = guarded(|| {
+            while let Some((row, row_bytes)) = session.next_row(&mut running)? {
+                admit(bytes)?;
+                bytes += row_bytes;
+                batch.rows.push(row);
             }
-        };
+            Ok(())
+        });
         let ended = session.end_statement(running);
         match read.and(ended) {
             Ok(()) => Ok(Ok((batch, bytes))),

@@ -6,8 +6,10 @@
 # systems".
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cargo build --release --locked --package ringlite-bench
-bench=${CARGO_TARGET_DIR:-target}/release/ringlite-bench
+host=$(rustc --print host-tuple)
+profile=$(bench/profile.sh)
+RUSTFLAGS=-Cprofile-use=$profile cargo build --release --locked --target "$host" -p ringlite-bench
+bench=${CARGO_TARGET_DIR:-target}/$host/release/ringlite-bench
 run=docs/benchmarks
 
 "$bench" --full --json $run/run.json

@@ -25,9 +25,11 @@ cargo fetch --locked
 cargo deny --locked --workspace check --config $scripts/deny.toml licenses
 
 packages=(ringlite ringlite-c ringlite-libdqlite ringlite-python)
-export BUILT_TOGETHER=${packages[*]}
+profile=$(bench/profile.sh "${packages[@]}")
+# The profile fits only a build that includes the benchmark.
+export BUILT_TOGETHER="${packages[*]} ringlite-bench"
 target=$(rustc --print host-tuple)
-built=$(build_packages "$target" "${packages[@]}")
+built=$(RUSTFLAGS=-Cprofile-use=$profile build_packages "$target" "${packages[@]}" ringlite-bench)
 version=$("$built/ringlite" --version | cut -d' ' -f2)
 
 work=$(mktemp -d)

@@ -15,7 +15,7 @@ runs:
       shell: bash
       run: |
         rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-        rustup toolchain install "$rust" --profile minimal
+        rustup toolchain install "$rust" --profile minimal --component llvm-tools
         rustup default "$rust"
         cargo install --locked cargo-deny --version '^0.19'
         python3 -m venv "$RUNNER_TEMP/tools"

@@ -133,10 +133,8 @@ impl MainHandle {
         if !self.activity.reads(&self.epoch) {
             return ffi::SQLITE_IOERR_READ;
         }
-        let in_wal = self.page_at(offset, into.len());
-        if let Some(frame) = in_wal.and_then(|number| self.frame_of(number)) {
-            let offset = self.epoch.frames.offset_of(frame);
-            return self.database.read_wal(&self.epoch, offset, into);
+        if let Some(code) = self.read_frame(offset, into) {
+            return code;
         }
         let found = self.read_file(offset, into);
         // Checked after the read, because the file may change as soon as the epoch has ended.
@@ -149,6 +147,21 @@ impl MainHandle {
             Err(VfsError::DamagedPage { .. }) => ffi::SQLITE_IOERR_DATA,
             Err(_) => ffi::SQLITE_IOERR_READ,
         }
+    }
+
+    /// Reads from the start of a page, if the snapshot has a frame of it. Older versions of SQLite
+    /// read only the used part of an overflow page.
+    fn read_frame(&self, offset: u64, into: &mut [u8]) -> Option<c_int> {
+        let page_bytes = self.database.page_size.as_usize();
+        let frame = self.frame_of(self.page_at(offset, page_bytes.max(into.len()))?)?;
+        let offset = self.epoch.frames.offset_of(frame);
+        if into.len() == page_bytes {
+            return Some(self.database.read_wal(&self.epoch, offset, into));
+        }
+        let mut page = vec![0; page_bytes];
+        let code = self.database.read_wal(&self.epoch, offset, &mut page);
+        into.copy_from_slice(&page[..into.len()]);
+        Some(code)
     }
 
     /// `xFetch`: a cached page of the file, which read-only connections use in place. `None` makes
@@ -176,7 +189,7 @@ impl MainHandle {
             into.copy_from_slice(page.content());
             return Ok(count);
         }
-        // SQLite reads a part of a page only when it opens the file: the header.
+        // A part of a page, such as the header when SQLite opens the file.
         let mut page = vec![0; page_bytes];
         let found = match database.file.read_page(PageNumber(number), &mut page) {
             // It reads the file even if the WAL has a newer page 1, as it has after a power loss

@@ -43,6 +43,13 @@ impl MainFile<'_> {
         (code, address)
     }
 
+    fn read(&self, offset: i64, bytes: usize) -> (c_int, Vec<u8>) {
+        let (mut into, read) = (vec![0; bytes], self.methods.xRead.unwrap());
+        // SAFETY: the file is open, and the buffer has this length.
+        let code = unsafe { read(self.file, into.as_mut_ptr().cast(), bytes as c_int, offset) };
+        (code, into)
+    }
+
     fn control(&self, operation: c_int) -> (c_int, c_int) {
         let mut result: c_int = -1;
         let control = self.methods.xFileControl.unwrap();
@@ -57,6 +64,19 @@ fn opened(node: &Node) -> (Database, Connection) {
     let sql = database.connect().unwrap();
     sql.execute_batch("CREATE TABLE t (a)").unwrap();
     (database, sql)
+}
+
+/// Older versions of SQLite read overflow pages in this way.
+#[test]
+fn a_part_of_a_page_is_read_from_its_frame() {
+    let node = Node::new();
+    let (_database, sql) = opened(&node);
+    let fill = "INSERT INTO t VALUES (randomblob(20000)); BEGIN; SELECT count(*) FROM t";
+    sql.execute_batch(fill).unwrap();
+    let (file, page_bytes) = (MainFile::of(&sql), number(&sql, "PRAGMA page_size"));
+    let (code, page) = file.read(3 * page_bytes, page_bytes as usize);
+    assert_eq!(code, ffi::SQLITE_OK);
+    assert_eq!(file.read(3 * page_bytes, 99), (code, page[..99].to_vec()));
 }
 
 #[test]

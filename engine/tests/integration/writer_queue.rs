@@ -394,6 +394,34 @@ fn a_batch_keeps_its_attached_databases_while_it_waits_for_the_lock() {
 }
 
 #[test]
+fn each_batch_defers_foreign_keys_if_told_to_also_when_it_waits_for_the_lock() {
+    let (node, database) = start(patient);
+    let tables = "CREATE TABLE parent (id INTEGER PRIMARY KEY); \
+                  CREATE TABLE child (id REFERENCES parent)";
+    database.execute_batch(tables).unwrap();
+    let other = node.database("app").unwrap();
+    let child_first = |id: i64| {
+        let mut batch = Batch::new();
+        batch.push("INSERT INTO child VALUES (?)", [id]);
+        database.batch(batch.push("INSERT INTO parent VALUES (?)", [id]))
+    };
+    for id in 1..=3 {
+        (database.execute_batch("PRAGMA defer_foreign_keys = ON")).unwrap();
+        let holder = other.begin().unwrap();
+        std::thread::scope(|scope| {
+            let waiter = scope.spawn(|| child_first(id));
+            while metric(&node, "ringlite_waiting_writers") == 0 {
+                assert!(!waiter.is_finished());
+            }
+            holder.commit().unwrap();
+            waiter.join().unwrap().unwrap();
+        });
+    }
+    let failed = child_first(4).unwrap_err();
+    assert_eq!(failed.error.code(), ffi::SQLITE_CONSTRAINT_FOREIGNKEY);
+}
+
+#[test]
 fn a_slow_read_delays_no_call_of_a_clone() {
     let (_node, database) = start(|it| it.statement_timeout(Duration::ZERO));
     let clone = database.clone();

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 
 use ringlite_os::lock;
-use ringlite_types::pragmas::Settings;
+use ringlite_types::pragmas::{Setting, Settings};
 use ringlite_types::{Error, Result};
 use rusqlite::ffi;
 
@@ -50,9 +50,12 @@ impl<S: ExclusiveSession> SideSession<S> {
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
         let (settings, mut side) = (owner.calls().settings_for_transaction(), lock(&self.0));
-        // A connection with attached databases keeps what a batch has left in it.
         side.take_if(|(had, it)| {
-            *had != settings || it.calls().has_private_state() || !it.scope().attached.is_empty()
+            // A transaction uses a transient PRAGMA up. A connection with attached databases keeps
+            // what a batch has left in it.
+            let is_used_up =
+                had.iter().any(Setting::is_transient) || !it.scope().attached.is_empty();
+            is_used_up || *had != settings || it.calls().has_private_state()
         });
         let (_, session) = side.get_or_insert_with(|| (settings, Arc::new(fork(settings))));
         Ok(Arc::clone(session))

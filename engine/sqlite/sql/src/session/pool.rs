@@ -227,15 +227,17 @@ impl SqlSession {
         }
         let is_configured = (settings, cache_size) == (session.settings, session.cache_size);
         session.postponed = connection.stopper().tracker.take_postponed();
-        self.was_borrowed = false;
+        let was_borrowed = std::mem::take(&mut self.was_borrowed);
         let now = Instant::now();
         self.cached_since = Some(now);
         if self.in_transaction() || self.cursor.is_some() {
             return IdleSession::Connected(self);
         }
-        // What a closure has left is not for the next one. A session with attached databases runs
-        // only one batch, and each attempt of that needs them.
-        let is_shared_by_calls = self.is_isolated && !self.connection.has_attached();
+        // What a closure has left is not for the next one. A session with attached databases or
+        // deferred foreign keys runs only one batch, and each attempt of that needs them.
+        let is_shared_by_calls = self.is_isolated
+            && !self.connection.has_attached()
+            && (was_borrowed || configuration::defers_foreign_keys(&self.connection) != Ok(true));
         if self.was_exposed || is_shared_by_calls && !(is_configured && self.is_reusable()) {
             return IdleSession::Bare(self.session);
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use ringlite::{Database, Error, Node, ReadLevel};
+use ringlite::{Database, Error, Node, ReadLevel, Statements as _};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BEHIND: u64 = 3;
@@ -145,6 +145,14 @@ fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
     let handle = await_some("the database is not there", || node.database("app").ok());
     let had = count(&handle).unwrap();
     assert!(had <= ROWS, "what it had when it was killed");
+    let inode = move || std::fs::metadata(&copy).ok().map(|it| it.ino());
+    let reader = handle.clone();
+    let across_the_switch = std::thread::spawn(move || {
+        reader.read(ReadLevel::LOCAL, |tx| {
+            await_some("the file stays", || inode().filter(|it| *it != before));
+            tx.query_as::<i64>("SELECT count(x) FROM t", ())
+        })
+    });
     await_some("it does not catch up", || match count(&handle) {
         Ok(rows) if rows == 3 * ROWS => Some(()),
         Ok(rows) => {
@@ -152,8 +160,10 @@ fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
             None
         }
         // Between the switch and the target, and for the moment of the switch.
-        Err(Error::Busy { .. } | Error::Sqlite { .. }) => None,
+        Err(Error::Busy { .. }) => None,
         Err(error) => panic!("{error}"),
     });
-    assert_ne!(std::fs::metadata(&copy).unwrap().ino(), before);
+    if let Err(error) = across_the_switch.join().unwrap() {
+        assert!(error.is_retryable(), "{error}");
+    }
 }

@@ -284,7 +284,9 @@ impl Readers {
 
     /// Removes all databases, because a snapshot has replaced them.
     pub(crate) fn replace_all(&self) {
-        lock(&self.databases).clear();
+        for (_, database) in lock(&self.databases).drain() {
+            database.mark_replaced();
+        }
     }
 
     /// The statement timeout, or zero if there is none.

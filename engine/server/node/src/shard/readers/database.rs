@@ -9,7 +9,7 @@ use ringlite_os::lock;
 use ringlite_sql::reader::{ReadStopper, Reader, ReaderPool, Spare};
 use ringlite_sql::{Access, Environment};
 use ringlite_types::pragmas::Settings;
-use ringlite_types::{DatabaseId, RequestId, Result};
+use ringlite_types::{BusyReason, DatabaseId, Error, RequestId, Result};
 
 use crate::shard::watches::Watch;
 
@@ -24,6 +24,8 @@ pub struct ReadDatabase {
     running: Mutex<Vec<(ReadStopper, RequestId, Instant)>>,
     /// Whether it was read since the last search for idle databases.
     is_used: AtomicBool,
+    /// Whether a snapshot has replaced its file.
+    is_replaced: AtomicBool,
 }
 
 /// Other threads can stop a read while this exists. It must be dropped before the reader is
@@ -64,6 +66,7 @@ impl ReadDatabase {
             watch,
             running: Mutex::default(),
             is_used: AtomicBool::new(true),
+            is_replaced: AtomicBool::new(false),
         }
     }
 
@@ -118,10 +121,19 @@ impl ReadDatabase {
         settings: &Settings,
     ) -> Result<(Reader, Running<'_>)> {
         self.is_used.store(true, Ordering::Relaxed);
-        let reader = self.pool.take(access, settings)?;
+        let taken = self.pool.take(access, settings);
+        if self.is_replaced.load(Ordering::Acquire) {
+            return Err(Error::busy(BusyReason::DatabaseIncomplete));
+        }
+        let reader = taken?;
         let stopper = reader.stopper();
         lock(&self.running).push((stopper.clone(), read, Instant::now()));
         Ok((reader, Running(self, stopper)))
+    }
+
+    /// Makes later reads fail with an error that can be retried. It precedes the file's removal.
+    pub(super) fn mark_replaced(&self) {
+        self.is_replaced.store(true, Ordering::Release);
     }
 
     pub(super) fn for_each_stopper(&self, mut visit: impl FnMut(&ReadStopper)) {

@@ -1,33 +1,33 @@
-#!/usr/bin/env bash
-# Records a profile for profile-guided optimisation, and prints its path: profile.sh [PACKAGE...]
-#
-# It builds the benchmark and these packages with counters, and runs a mix of loads. The profile
-# fits a release build of exactly the same packages with `--target`, because the names of functions
-# depend on that and on Cargo's features. It needs `rustup component add llvm-tools`.
-set -euo pipefail
-cd "$(dirname "$0")/.."
-host=$(rustc --print host-tuple)
-profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
-[[ -x $profdata ]] || { echo "profile.sh: run: rustup component add llvm-tools" >&2 && exit 1; }
-CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/instrumented")
-export CARGO_TARGET_DIR
-counts=$CARGO_TARGET_DIR/counts
+# shellcheck shell=bash
+# Profile-guided optimisation. It needs `rustup component add llvm-tools`.
 
-# The benchmark kills its nodes, so their counters are mapped to a file (%c), which rules out
-# profiles of values.
-RUSTFLAGS="-Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp" \
-  cargo build --release --locked --target "$host" --package=ringlite-bench "${@/#/--package=}"
-rm -rf "$counts"
-export LLVM_PROFILE_FILE=$counts/%m%c.profraw RINGLITE_ELECTION_TIMEOUT=3s
+# with_profile COMMAND...: runs a build with counters, trains it on a mix of loads, and runs it
+# again with that profile. The command must build ringlite-bench with --release, and with this
+# machine as --target. Any difference between the two builds could rename the functions, and LLVM
+# would then ignore the profile silently.
+with_profile() (
+  set -euo pipefail
+  host=$(rustc --print host-tuple)
+  profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
+  [[ -x $profdata ]] || { echo "run: rustup component add llvm-tools" >&2 && exit 1; }
+  work=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/instrumented")
 
-train() {
-  "$CARGO_TARGET_DIR/$host/release/ringlite-bench" --dir "$CARGO_TARGET_DIR" --seconds 0.4 \
-    --tables 20 --systems "$1" --workloads "$2" --connections 1,64 >/dev/null
-}
-common=indexed,insert-100,insert-returning,read,read-100-rows,new-order
-train ringlite,ringlite-http $common,mix-50-50,bulk-250,insert-follower,read-follower,read-local
-train ringlite-hrana,ringlite-shared,ringlite-follower $common
-train ringlite-tls,ringlite-capture,ringlite-backup indexed,read
+  # The benchmark kills its nodes, so their counters are mapped to a file (%c), which rules out
+  # profiles of values.
+  flags="-Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp"
+  RUSTFLAGS="$flags -Cprofile-generate" CARGO_TARGET_DIR=$work "$@" >/dev/null
 
-"$profdata" merge --output "$CARGO_TARGET_DIR/ringlite.profdata" "$counts"
-echo "$CARGO_TARGET_DIR/ringlite.profdata"
+  train() {
+    LLVM_PROFILE_FILE=$work/counts/%m%c.profraw RINGLITE_ELECTION_TIMEOUT=3s \
+      "$work/$host/release/ringlite-bench" --dir "$work" --seconds 0.4 --tables 20 \
+      --systems "$1" --workloads "$2" --connections 1,64 >/dev/null
+  }
+  rm -rf "$work/counts"
+  common=indexed,insert-100,insert-returning,read,read-100-rows,new-order
+  train ringlite,ringlite-http $common,mix-50-50,bulk-250,insert-follower,read-follower,read-local
+  train ringlite-hrana,ringlite-shared,ringlite-follower $common
+  train ringlite-tls,ringlite-capture,ringlite-backup indexed,read
+  "$profdata" merge --output "$work/ringlite.profdata" "$work/counts"
+
+  RUSTFLAGS="$flags -Cprofile-use=$work/ringlite.profdata" "$@"
+)

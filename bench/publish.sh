@@ -6,9 +6,10 @@
 # systems".
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# shellcheck source=bench/profile.sh
+source bench/profile.sh
 host=$(rustc --print host-tuple)
-profile=$(bench/profile.sh)
-RUSTFLAGS=-Cprofile-use=$profile cargo build --release --locked --target "$host" -p ringlite-bench
+with_profile cargo build --release --locked --target "$host" --package ringlite-bench
 bench=${CARGO_TARGET_DIR:-target}/$host/release/ringlite-bench
 run=docs/benchmarks
 

@@ -12,6 +12,8 @@ scripts=engine/packages
 source $scripts/toolchain.sh
 # shellcheck source=engine/packages/pack-tar.sh
 source $scripts/pack-tar.sh
+# shellcheck source=bench/profile.sh
+source bench/profile.sh
 
 for tool in cc cargo-zigbuild cargo-deny dpkg-deb git jq readelf "${PYTHON:-python3}"; do
   command -v "$tool" >/dev/null || fail "$tool is missing: see docs/internals/releasing.md"
@@ -25,11 +27,9 @@ cargo fetch --locked
 cargo deny --locked --workspace check --config $scripts/deny.toml licenses
 
 packages=(ringlite ringlite-c ringlite-libdqlite ringlite-python)
-profile=$(bench/profile.sh "${packages[@]}")
-# The profile fits only a build that includes the benchmark.
 export BUILT_TOGETHER="${packages[*]} ringlite-bench"
 target=$(rustc --print host-tuple)
-built=$(RUSTFLAGS=-Cprofile-use=$profile build_packages "$target" "${packages[@]}" ringlite-bench)
+built=$(with_profile build_packages "$target" "${packages[@]}" ringlite-bench)
 version=$("$built/ringlite" --version | cut -d' ' -f2)
 
 work=$(mktemp -d)

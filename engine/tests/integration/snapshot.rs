@@ -88,6 +88,32 @@ fn count(database: &Database) -> Result<i64, Error> {
     Ok(rows.first().unwrap().get(0).unwrap())
 }
 
+fn read_until_caught_up(handle: &Database, is_replaced: impl Fn() -> bool + Sync) {
+    let had = count(handle).unwrap();
+    assert!(had <= ROWS, "what it had when it was killed");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let across_the_switch = handle.read(ReadLevel::LOCAL, |tx| {
+                await_some("the file stays", || is_replaced().then_some(()));
+                tx.query_as::<i64>("SELECT count(x) FROM t", ())
+            });
+            if let Err(error) = across_the_switch {
+                assert!(error.is_retryable(), "{error}");
+            }
+        });
+        await_some("it does not catch up", || match count(handle) {
+            Ok(rows) if rows == 3 * ROWS => Some(()),
+            Ok(rows) => {
+                assert!(rows >= had, "{rows} rows after {had}");
+                None
+            }
+            // Between the switch and the target, and for the moment of the switch.
+            Err(Error::Busy { .. }) => None,
+            Err(error) => panic!("{error}"),
+        });
+    });
+}
+
 #[test]
 fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -143,27 +169,7 @@ fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
     nodes.push(start(root, BEHIND, &members));
     let node = &nodes[2];
     let handle = await_some("the database is not there", || node.database("app").ok());
-    let had = count(&handle).unwrap();
-    assert!(had <= ROWS, "what it had when it was killed");
-    let inode = move || std::fs::metadata(&copy).ok().map(|it| it.ino());
-    let reader = handle.clone();
-    let across_the_switch = std::thread::spawn(move || {
-        reader.read(ReadLevel::LOCAL, |tx| {
-            await_some("the file stays", || inode().filter(|it| *it != before));
-            tx.query_as::<i64>("SELECT count(x) FROM t", ())
-        })
+    read_until_caught_up(&handle, || {
+        std::fs::metadata(&copy).is_ok_and(|it| it.ino() != before)
     });
-    await_some("it does not catch up", || match count(&handle) {
-        Ok(rows) if rows == 3 * ROWS => Some(()),
-        Ok(rows) => {
-            assert!(rows >= had, "{rows} rows after {had}");
-            None
-        }
-        // Between the switch and the target, and for the moment of the switch.
-        Err(Error::Busy { .. }) => None,
-        Err(error) => panic!("{error}"),
-    });
-    if let Err(error) = across_the_switch.join().unwrap() {
-        assert!(error.is_retryable(), "{error}");
-    }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use ringlite::{Database, Error, Node, ReadLevel, Statements as _};
+use ringlite::{Database, Error, Node, ReadLevel};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const BEHIND: u64 = 3;
@@ -88,15 +88,17 @@ fn count(database: &Database) -> Result<i64, Error> {
     Ok(rows.first().unwrap().get(0).unwrap())
 }
 
-fn read_until_caught_up(handle: &Database, is_replaced: impl Fn() -> bool + Sync) {
+fn read_until_caught_up(handle: &Database, index_min: u64) {
     let had = count(handle).unwrap();
     assert!(had <= ROWS, "what it had when it was killed");
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let across_the_switch = handle.read(ReadLevel::LOCAL, |tx| {
-                await_some("the file stays", || is_replaced().then_some(()));
-                tx.query_as::<i64>("SELECT count(x) FROM t", ())
-            });
+            // It finds the old database, and starts to read only after the switch.
+            let level = ReadLevel::Local {
+                index_min,
+                staleness_max: None,
+            };
+            let across_the_switch = handle.query_with(level, "SELECT count(x) FROM t", ());
             if let Err(error) = across_the_switch {
                 assert!(error.is_retryable(), "{error}");
             }
@@ -169,7 +171,6 @@ fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
     nodes.push(start(root, BEHIND, &members));
     let node = &nodes[2];
     let handle = await_some("the database is not there", || node.database("app").ok());
-    read_until_caught_up(&handle, || {
-        std::fs::metadata(&copy).is_ok_and(|it| it.ino() != before)
-    });
+    read_until_caught_up(&handle, missed_from + 1);
+    assert_ne!(std::fs::metadata(&copy).unwrap().ino(), before);
 }

@@ -400,7 +400,6 @@ fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
 fn optimizes_while_attached() -> Error {
     Error::misuse(
         ffi::SQLITE_ERROR,
-        "what is called \"optimize\" cannot run while databases are attached: detach them, or use \
-         another session",
+        "\"optimize\" cannot run while databases are attached: detach them, or use another session",
     )
 }

@@ -20,12 +20,12 @@ with_profile() (
   train() {
     LLVM_PROFILE_FILE=$work/counts/%m%c.profraw RINGLITE_ELECTION_TIMEOUT=3s \
       "$work/$host/release/ringlite-bench" --dir "$work" --seconds 0.4 --tables 20 \
-      --systems "$1" --workloads "$2" --connections 1,64 >/dev/null
+      --systems "$1" --workloads "$2" --clients 1,64 >/dev/null
   }
   rm -rf "$work/counts"
-  common=indexed,insert-100,insert-returning,read,read-100-rows,new-order
-  train ringlite,ringlite-http $common,mix-50-50,bulk-250,insert-follower,read-follower,read-local
-  train ringlite-hrana,ringlite-shared,ringlite-follower $common
+  common=indexed,append,append-returning,read,read-rows,new-order
+  train ringlite-tcp,ringlite-http,ringlite-embedded $common,mix,bulk,append-follower,read-follower
+  train ringlite-hrana,ringlite-follower,ringlite-single,sqlite $common
   train ringlite-tls,ringlite-capture,ringlite-backup indexed,read
   "$profdata" merge --output "$work/ringlite.profdata" "$work/counts"
 

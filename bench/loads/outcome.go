@@ -11,16 +11,13 @@ import (
 // The pauses of SQLite's busy handler, which the other workloads of ringlite-bench also use.
 var busyPausesMs = []time.Duration{1, 2, 5, 10, 15, 20, 25, 25, 25, 50, 50, 100}
 
-// outcome is WireOutcome of bench/src/drive.rs.
+// outcome is Outcome of bench/src/generator.rs.
 type outcome struct {
-	// Nanoseconds, and how many operations took them.
-	Latencies [][2]int64 `json:"latencies"`
-	Answered  int64      `json:"answered"`
+	Latencies []time.Duration `json:"latencies_ns,omitempty"`
 	// The operations that count for the throughput.
-	AnsweredInWindow int64 `json:"answered_in_window"`
-	AnsweredInAll    int64 `json:"answered_in_all"`
-	// For each kind, the count and an example.
-	Failures map[string][2]any `json:"failures"`
+	Completed int64 `json:"completed"`
+	Total     int64 `json:"total"`
+	Busy      int64 `json:"busy"`
 }
 
 // recorder collects the operations that end within a window, after a warm-up.
@@ -32,7 +29,7 @@ type recorder struct {
 
 // newRecorder returns one whose window is closed.
 func newRecorder() *recorder {
-	return &recorder{outcome: outcome{Latencies: [][2]int64{}, Failures: map[string][2]any{}}}
+	return &recorder{}
 }
 
 // repeat calls each client's operation back to back, until the window closes.
@@ -63,10 +60,10 @@ func (r *recorder) isOpen() bool {
 func (r *recorder) count(latency time.Duration) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	r.outcome.AnsweredInAll++
+	r.outcome.Total++
 	if r.isOpen() {
-		r.outcome.Answered++
-		r.outcome.Latencies = append(r.outcome.Latencies, [2]int64{latency.Nanoseconds(), 1})
+		r.outcome.Completed++
+		r.outcome.Latencies = append(r.outcome.Latencies, latency)
 	}
 }
 
@@ -80,8 +77,7 @@ func (r *recorder) whileBusy(attempt func() error) error {
 		}
 		r.mutex.Lock()
 		if r.isOpen() {
-			count, _ := r.outcome.Failures["busy"][0].(int)
-			r.outcome.Failures["busy"] = [2]any{count + 1, err.Error()}
+			r.outcome.Busy++
 		}
 		r.mutex.Unlock()
 		time.Sleep(busyPausesMs[min(failures, len(busyPausesMs)-1)] * time.Millisecond)

@@ -77,7 +77,7 @@ func (t *tpcc) run(terminals int, warmUp, length time.Duration) (*outcome, error
 		clients[terminal] = func() error { return session.load.Run(thread, terminal) }
 	}
 	err = session.recorder.repeat(clients, warmUp, length)
-	session.recorder.outcome.AnsweredInWindow = session.newOrders.Load()
+	session.recorder.outcome.Completed = session.newOrders.Load()
 	return &session.recorder.outcome, err
 }
 

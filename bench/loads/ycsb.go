@@ -102,7 +102,6 @@ func (y *ycsb) run(count int, warmUp, length time.Duration) (*outcome, error) {
 		clients[index] = func() error { return y.load.DoTransaction(thread, y.db) }
 	}
 	err := y.recorder.repeat(clients, warmUp, length)
-	y.recorder.outcome.AnsweredInWindow = y.recorder.outcome.Answered
 	return &y.recorder.outcome, err
 }
 

@@ -1,166 +1,145 @@
-//! The instrument: latency and throughput of Ringlite's commits, beside what the disk and the
-//! network can do, SQLite alone, and other replicated databases.
+//! Benchmarks of Ringlite against other databases. `README.md` next to this package describes them.
 //!
-//! `cargo run --release -p ringlite-bench` measures the limits, SQLite and Ringlite in under three
-//! minutes; `README.md` beside this package tells the rest. Ringlite's nodes are processes of this
-//! same program.
+//! A [`case::Case`] is a system in a scenario. [`runner`] starts it through [`systems`], loads it
+//! with [`generator`], and yields a [`measurement::Measurement`]. [`report`] turns those into
+//! Markdown tables, for the terminal and for the manual.
 
-mod about;
-mod beside_sqlite;
-mod chart;
-mod compare;
-mod directory;
-mod drive;
-mod error;
-mod full;
-mod html;
-mod limits;
-mod links;
-mod load;
+mod case;
+mod generator;
 mod machine;
-mod measure;
+mod measurement;
 mod network;
-mod operation;
 mod options;
-mod outcome;
-mod pace;
 mod plan;
 mod process;
-mod publish;
 mod report;
-mod requests;
-mod run;
-mod servers;
-mod stages;
-mod stored;
-mod summary;
+mod runner;
+mod suite;
 mod systems;
 mod tables;
-mod tails;
-mod targets;
-mod threads;
-mod usage;
 mod workload;
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use clap::Parser as _;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
-use about::About;
-use directory::RunDirectory;
-use error::MeasureError;
-use options::{Arguments, Page, Subcommands};
-use plan::Plan;
-use report::Report;
-use run::Run;
-use stored::StoredRun;
-use summary::Summary;
+use crate::case::Case;
+use crate::measurement::{About, Run};
+use crate::options::{Action, Options};
+use crate::runner::Runner;
 
 /// The allocator of the `ringlite` binary, so that its nodes are measured as they run.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match std::env::args().nth(1).as_deref() {
-        Some(systems::SERVE | systems::CERTIFICATES) => return ringlite::cli::main(),
-        Some(process::ATTACHED) => return process::become_attached(std::env::args_os().skip(2)),
-        _ => {}
+    // Ringlite's nodes are processes of this program.
+    if let Some("serve" | "certificates") = std::env::args().nth(1).as_deref() {
+        return ringlite::cli::main();
     }
-    let arguments = Arguments::parse();
-    let all_well = match &arguments.command {
-        Some(Subcommands::Compare(compare)) => {
-            compare::compare(compare).map_err(|error| error.to_string())
-        }
-        Some(Subcommands::Page(page)) => write_page(page),
-        Some(Subcommands::Publish) => publish::write(Path::new(".")).map(|()| true),
-        Some(Subcommands::Links(options)) => links::run(options).map_err(|error| error.to_string()),
-        Some(Subcommands::Tails(options)) => tails::run(options).map_err(|error| error.to_string()),
-        None => measure(&arguments).map_err(|error| error.to_string()),
+    let options = Options::parse();
+    let result = match &options.action {
+        None => measure(&options),
+        Some(Action::Show { run }) => Run::read(run).map(|run| print!("{}", report::all(&run))),
+        Some(Action::Publish) => report::publish(Path::new(".")),
     };
-    match all_well {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("ringlite-bench: {error}");
+    result.map_or_else(
+        |error| {
+            eprintln!("ringlite-bench: {error:#}");
             ExitCode::FAILURE
-        }
-    }
-}
-
-/// Writes the page of a stored run.
-fn write_page(arguments: &Page) -> Result<bool, String> {
-    let StoredRun {
-        about,
-        measures,
-        failed,
-    } = StoredRun::read(&arguments.run).map_err(|error| error.to_string())?;
-    let summaries = Summary::of_all(&measures);
-    let verdicts = if arguments.aims {
-        targets::judge(&summaries)
-    } else {
-        Vec::new()
-    };
-    let page = html::page(&about, &summaries, &verdicts, &failed);
-    let html = &arguments.html;
-    std::fs::write(html, page)
-        .map_err(|error| format!("{} cannot be written: {error}", html.display()))?;
-    if let Some(svg) = &arguments.svg {
-        links::write_chart(svg, &about, &summaries).map_err(|error| error.to_string())?;
-    }
-    Ok(true)
-}
-
-/// Takes the measures that are asked for. Whether all of them could be taken, and Ringlite has done
-/// what it was asked for.
-fn measure(arguments: &Arguments) -> Result<bool, MeasureError> {
-    let mut plan = Plan::new(&arguments.selection);
-    if arguments.list {
-        let limits = plan.limits.iter();
-        let mut names: Vec<_> = limits
-            .map(|(limit, pace)| limit.subject(*pace).name())
-            .collect();
-        for part in &plan.parts {
-            let idle = part.idle.then(|| part.idle_subject().name());
-            let loads = part.loads.iter().map(|load| part.subject(load).name());
-            let outages = part.outages.iter();
-            let outages = outages.map(|outage| part.failover_subject(*outage).name());
-            names.extend(idle.into_iter().chain(loads).chain(outages));
-        }
-        names.push(String::new());
-        // Whoever reads them may have seen enough.
-        let _ = std::io::stdout().write_all(names.join("\n").as_bytes());
-        eprintln!("{}", announcement(&plan));
-        return Ok(true);
-    }
-    let parent = arguments.dir.as_deref().unwrap_or(Path::new("."));
-    let peers = arguments.peers.as_deref();
-    let directory = RunDirectory::new(parent).map_err(MeasureError::Directory)?;
-    let about = About::new(&mut plan, &directory.path(), peers);
-    if let Some(warning) = &about.warning {
-        eprintln!("{warning}");
-    }
-    for system in &about.systems {
-        eprintln!("{}: {}; {}", system.system, system.version, system.settings);
-    }
-    for missing in &about.missing {
-        eprintln!("{} is left out: {}", missing.system, missing.why);
-    }
-    if arguments.stages {
-        stages::print(&directory, &arguments.selection, plan.length)?;
-        return Ok(true);
-    }
-    eprintln!("{}", announcement(&plan));
-    let report = Report::new(&arguments.output, about);
-    let report = report.map_err(MeasureError::Report)?;
-    Run::new(&plan, &directory, peers, report).take_all()
-}
-
-fn announcement(plan: &Plan) -> String {
-    format!(
-        "{} measurements, which take about {}",
-        plan.measures(),
-        about::minutes(plan.time())
+        },
+        |()| ExitCode::SUCCESS,
     )
+}
+
+fn measure(options: &Options) -> Result<()> {
+    let cases = options.cases()?;
+    // All nodes inherit this. At 0, only Ringlite's would raise their priority.
+    if rustix::process::getpriority_process(None)? == 0 {
+        rustix::process::nice(1)?;
+    }
+    let directory = temporary_directory(&options.dir)?;
+    let mut run = Run {
+        about: about(&cases, directory.path())?,
+        measurements: Vec::new(),
+    };
+    if run.about.was_busy {
+        eprintln!("other processes are using the cores, so all latencies will be too high");
+    }
+    let mut file = options.json.as_ref().map(File::create).transpose()?;
+    let mut store = |json: String| {
+        file.iter_mut()
+            .try_for_each(|file| writeln!(file, "{json}"))
+    };
+    store(serde_json::to_string(&run.about)?)?;
+    let runner = Runner {
+        directory: directory.path(),
+        baseline: options.baseline.clone(),
+        length: options.seconds,
+        unused_tables: options.tables,
+    };
+    for repetition in 1..=options.repetitions {
+        runner.repeat(&cases, repetition, |measurement| {
+            let error = measurement.error.as_deref().unwrap_or("done");
+            eprintln!("repetition {repetition}: {}: {error}", measurement.case);
+            store(serde_json::to_string(&measurement)?)?;
+            run.measurements.push(measurement);
+            Ok(())
+        })?;
+    }
+    print!("{}", report::all(&run));
+    let failed = run.measurements.iter().filter(|it| it.has_failed()).count();
+    ensure!(failed == 0, "{failed} measurements have failed");
+    Ok(())
+}
+
+/// Fails if a program that the cases need is missing.
+fn about(cases: &[Case], directory: &Path) -> Result<About> {
+    let mut peers = BTreeMap::new();
+    for case in cases {
+        if !case.system.is_ringlite() && !peers.contains_key(&case.system) {
+            peers.insert(case.system, case.system.version()?);
+        }
+        if case.scenario.workload.tables().are_external() {
+            process::find(suite::PROGRAM)?;
+        }
+    }
+    let build = ringlite_node::version::build();
+    Ok(About {
+        date: process::output_of(Command::new("date").args(["--utc", "+%F"]))?,
+        version: build.version,
+        commit: build.commit,
+        machine: machine::describe(directory)?,
+        was_busy: !machine::settle(Duration::from_secs(1))?,
+        peers,
+    })
+}
+
+/// A new directory in `parent`, which is also removed when a signal ends the program.
+fn temporary_directory(parent: &Path) -> Result<tempfile::TempDir> {
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
+    std::fs::create_dir_all(parent)?;
+    let directory = tempfile::TempDir::with_prefix_in("ringlite-bench-", parent)?;
+    let path = directory.path().to_owned();
+    std::thread::spawn(move || {
+        if let Some(signal) = signals.forever().next() {
+            // The nodes may still create files.
+            for _ in 0..20 {
+                if std::fs::remove_dir_all(&path).is_ok() {
+                    break;
+                }
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            std::process::exit(128 + signal);
+        }
+    });
+    Ok(directory)
 }

@@ -10,16 +10,16 @@
 mod delay;
 
 use std::fs::File;
-use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, ensure};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags};
 
 use self::delay::Relay;
-use crate::error::MeasureError;
+use crate::process::{output_of, retry};
 
 const HUB_ADDRESS: &str = "10.77.0.254";
 /// The token bucket holds about 250 µs of traffic, and at least two full Ethernet frames.
@@ -36,23 +36,20 @@ static HOME: OnceLock<Namespace> = OnceLock::new();
 pub(crate) struct Network {
     hub: Namespace,
     nodes: Vec<Namespace>,
-    /// The current limit, or 0.
-    mbit: u32,
     relay: Option<Relay>,
 }
 
 impl Network {
     /// Creates the network for nodes 1 to `nodes`, with unlimited links. Packets between the nodes
     /// take `delay` in each direction.
-    pub(crate) fn new(nodes: usize, delay: Option<Duration>) -> Result<Self, MeasureError> {
+    pub(crate) fn new(nodes: usize, delay: Option<Duration>) -> Result<Self> {
         let current = Namespace::current()?;
         HOME.get_or_init(|| current);
         let mut network = Self {
             hub: Namespace::new()?,
             nodes: (0..nodes)
                 .map(|_| Namespace::new())
-                .collect::<Result<_, _>>()?,
-            mbit: 0,
+                .collect::<Result<_>>()?,
             relay: None,
         };
         let (hub, mut tunnels) = (&network.hub, Vec::new());
@@ -93,35 +90,25 @@ impl Network {
     }
 
     /// Makes the calling thread's new connections reach this network's nodes.
-    pub(crate) fn enter(&self) -> Result<(), MeasureError> {
+    fn enter(&self) -> Result<()> {
         self.hub.enter()
     }
 
     /// Calls `action` in the namespace of node `id`. Processes that it starts stay there.
-    pub(crate) fn at_node<T>(
-        &self,
-        id: usize,
-        action: impl FnOnce() -> Result<T, MeasureError>,
-    ) -> Result<T, MeasureError> {
+    pub(crate) fn at_node<T>(&self, id: usize, action: impl FnOnce() -> Result<T>) -> Result<T> {
         self.nodes[id - 1].enter()?;
         let result = action();
         self.enter().and(result)
     }
 
-    /// Limits each node's traffic to its peers to `mbit` Mbit/s in total. 0 removes the limit.
-    pub(crate) fn limit(&mut self, mbit: u32) -> Result<(), MeasureError> {
-        if mbit != self.mbit {
-            let burst = BURST_BYTES_MIN.max(BURST_BYTES_PER_MBIT * mbit);
-            let command = match mbit {
-                0 => "tc qdisc delete dev peers root".to_owned(),
-                _ => format!(
-                    "tc qdisc replace dev peers root tbf rate {mbit}mbit burst {burst} \
-                     latency {QUEUE_LATENCY}"
-                ),
-            };
-            self.nodes.iter().try_for_each(|node| node.run(&command))?;
-            self.mbit = mbit;
-        }
+    /// Limits each node's traffic to its peers to `mbit` Mbit/s in total.
+    pub(crate) fn limit(&self, mbit: u32) -> Result<()> {
+        let burst = BURST_BYTES_MIN.max(BURST_BYTES_PER_MBIT * mbit);
+        let command = format!(
+            "tc qdisc replace dev peers root tbf rate {mbit}mbit burst {burst} \
+             latency {QUEUE_LATENCY}"
+        );
+        self.nodes.iter().try_for_each(|node| node.run(&command))?;
         self.enter()
     }
 }
@@ -135,35 +122,37 @@ impl Drop for Network {
 }
 
 /// The bytes that the node with this process id has sent to its peers, including packet headers.
-pub(crate) fn sent_bytes(process: u32) -> io::Result<u64> {
-    let devices = std::fs::read_to_string(format!("/proc/{process}/net/dev"))?;
-    let mut lines = devices.lines();
-    let counters = lines.find_map(|line| line.trim_start().strip_prefix("peers:"));
-    // Eight receive counters precede the transmitted bytes (proc_net(5)).
-    let sent = counters.and_then(|counters| counters.split_whitespace().nth(8)?.parse().ok());
-    sent.ok_or_else(|| io::Error::other(format!("/proc/{process}/net/dev lacks the link")))
+/// It first waits until the followers have caught up, and get little more than heartbeats.
+pub(crate) fn sent_bytes_when_drained(process: u32) -> Result<u64> {
+    let sent = || {
+        let devices = std::fs::read_to_string(format!("/proc/{process}/net/dev"))?;
+        let counters = (devices.lines()).find_map(|line| line.trim_start().strip_prefix("peers:"));
+        // Eight receive counters precede the transmitted bytes (proc_net(5)).
+        let sent = counters.and_then(|counters| counters.split_whitespace().nth(8));
+        anyhow::Ok(sent.context("the node has no link")?.parse::<u64>()?)
+    };
+    retry(|| {
+        let before = sent()?;
+        std::thread::sleep(Duration::from_millis(200));
+        let after = sent()?;
+        ensure!(after - before < 20_000, "the followers do not catch up");
+        Ok(after)
+    })
 }
 
 struct Namespace(File);
 
 impl Namespace {
     /// Creates a network namespace, and moves the calling thread into it.
-    fn new() -> Result<Self, MeasureError> {
+    fn new() -> Result<Self> {
         // SAFETY: The call is unsafe only with `FILES`, which splits the file descriptor table.
         let created = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) };
-        created.map_err(|error| {
-            MeasureError::Network(format!(
-                "creating a network namespace failed: {error}; run this command as root"
-            ))
-        })?;
+        created.context("cannot create a network namespace; run this command as root")?;
         Self::current()
     }
 
-    fn current() -> Result<Self, MeasureError> {
-        let file = File::open("/proc/thread-self/ns/net");
-        file.map(Self).map_err(|error| {
-            MeasureError::Network(format!("opening a network namespace failed: {error}"))
-        })
+    fn current() -> Result<Self> {
+        Ok(Self(File::open("/proc/thread-self/ns/net")?))
     }
 
     /// A path through which other processes can open it.
@@ -171,26 +160,16 @@ impl Namespace {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    fn enter(&self) -> Result<(), MeasureError> {
+    fn enter(&self) -> Result<()> {
         let kind = Some(LinkNameSpaceType::Network);
-        rustix::thread::move_into_link_name_space(self.0.as_fd(), kind).map_err(|error| {
-            MeasureError::Network(format!("entering a network namespace failed: {error}"))
-        })
+        let entered = rustix::thread::move_into_link_name_space(self.0.as_fd(), kind);
+        entered.context("cannot enter a network namespace")
     }
 
     /// Enters it and runs an iproute2 command, whose arguments contain no spaces.
-    fn run(&self, command: &str) -> Result<(), MeasureError> {
+    fn run(&self, command: &str) -> Result<()> {
         self.enter()?;
         let mut words = command.split(' ');
-        let program = words.next().unwrap_or_default();
-        let problem = match Command::new(program).args(words).output() {
-            Ok(output) if output.status.success() => return Ok(()),
-            Ok(output) => {
-                let message = String::from_utf8_lossy(&output.stderr);
-                format!("`{command}` failed: {}", message.trim())
-            }
-            Err(error) => format!("running `{program}` failed: {error}; install iproute2"),
-        };
-        Err(MeasureError::Network(problem))
+        output_of(Command::new(words.next().unwrap_or_default()).args(words)).map(drop)
     }
 }

@@ -1,218 +1,120 @@
-//! The program as it is run: real nodes, for a moment.
+//! The benchmark as it is run, with real nodes and short windows.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-fn bench(directory: &Path, words: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_ringlite-bench"))
-        .args(words.split_whitespace())
-        // Replacing a stalled leader would fail requests.
+const BENCH: &str = env!("CARGO_BIN_EXE_ringlite-bench");
+
+fn bench(directory: &Path, arguments: &str) -> Output {
+    let mut command = Command::new(BENCH);
+    command
+        .args(arguments.split_whitespace())
+        .current_dir(directory);
+    // Replacing a stalled leader would fail requests.
+    command
         .env("RINGLITE_ELECTION_TIMEOUT", "3s")
-        .current_dir(directory)
         .output()
         .unwrap()
 }
 
-/// The objects that a run has written.
-fn objects(json: &[u8]) -> Vec<Value> {
-    let lines = json.split(|byte| *byte == b'\n');
-    lines
-        .filter(|line| !line.is_empty())
-        .map(|line| serde_json::from_slice(line).unwrap())
-        .collect()
-}
-
-/// Those of a system.
-fn of<'all>(objects: &'all [Value], system: &str, transport: &str, nodes: u64) -> Vec<&'all Value> {
-    let is_one = |object: &&Value| {
-        object["system"] == system && object["transport"] == transport && object["nodes"] == nodes
-    };
-    objects.iter().filter(is_one).collect()
-}
-
-#[test]
-fn systems_are_measured_and_nothing_is_left() {
-    // Direct writes need a disk: a temporary directory may have none.
+/// The measurements of a successful run, which leaves only its file, and is shown again from it.
+fn measure(arguments: &str) -> Vec<Value> {
+    // Direct writes need a disk, which a temporary directory may lack.
     let directory = tempfile::tempdir_in(".").unwrap();
     let run = bench(
         directory.path(),
-        "--systems sqlite-full,ringlite --workloads ten-rows,read --connections 2 --paces 20000 \
-         --seconds 0.5 --html run.html",
+        &format!("{arguments} --seconds 0.2 --json run"),
     );
-    let words = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{words}");
-    let objects = objects(&run.stdout);
-    assert!(objects[0]["about"]["systems"].as_array().unwrap().len() == 2);
-    for (system, transport, nodes, disk) in [
-        ("sqlite-full", "embedded", 1, 1),
-        ("ringlite", "embedded", 1, 1),
-        ("ringlite", "embedded", 3, 3),
-        ("ringlite", "tcp", 1, 1),
-        ("ringlite", "tcp", 3, 3),
-    ] {
-        let measures = of(&objects, system, transport, nodes);
-        assert_eq!(measures.len(), 2, "{system}/{nodes}/{transport}: {words}");
-        for measure in measures {
-            // Ten rows change a page at the least, and a page is written at the least.
-            let written = measure["disk_bytes_per_commit"].as_array().unwrap();
-            assert_eq!(written.len(), disk, "{measure}");
-            let writes = measure["workload"] == "ten-rows";
-            let wrote = written.iter().any(|bytes| bytes.as_f64() > Some(1000.0));
-            let done = measure["commits"].as_u64() > Some(0);
-            assert!(!writes || !done || wrote, "{measure}");
-            assert_eq!(measure["pace_us"], 20_000.0);
-            assert_eq!(measure["errors"], 0, "{measure}: {words}");
-        }
-    }
-    let page = std::fs::read_to_string(directory.path().join("run.html")).unwrap();
-    assert!(page.contains("ringlite/3/tcp/ten-rows/2@20000us"));
-    let left: Vec<_> = directory.path().read_dir().unwrap().collect();
-    assert_eq!(left.len(), 1, "{left:?}");
-    // The stored run gives the same page.
-    std::fs::write(directory.path().join("run.json"), &run.stdout).unwrap();
-    let stored = bench(directory.path(), "page run.json stored.html");
-    assert!(stored.status.success(), "{stored:?}");
-    let again = std::fs::read_to_string(directory.path().join("stored.html")).unwrap();
-    assert_eq!(again, page);
-}
-
-#[test]
-fn a_node_in_the_program_is_measured_beside_sqlite() {
-    let directory = tempfile::tempdir_in(".").unwrap();
-    let run = bench(
-        directory.path(),
-        "--embedded --only ringlite/1/embedded/ten-reads --repetitions 2 --seconds 0.2 \
-         --json run.json --html run.html",
-    );
-    let words = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{words}");
-    assert!(!words.contains("(aim "), "{words}");
-    let table = String::from_utf8_lossy(&run.stdout);
-    for row in [
-        "\u{d7} SQLite",
-        "sqlite-full/1/embedded/ten-reads-writes/16 ",
-        "ringlite/1/embedded/ten-reads-writes/16 ",
-    ] {
-        assert!(table.contains(row), "{row}: {table}");
-    }
-    let json = std::fs::read(directory.path().join("run.json")).unwrap();
-    let objects = objects(&json);
-    let own = of(&objects, "ringlite", "embedded", 1);
-    assert_eq!(own.len(), 4, "one thread and 16, twice");
-    for measure in &own {
-        assert_eq!(measure["errors"], 0, "{measure}: {words}");
-    }
-    // A measurement has no finite ratio if SQLite was stalled for one of its turns.
     assert!(
-        own.iter().any(|it| it["sqlite_ratio"].is_number()),
-        "{own:?}"
+        run.status.success(),
+        "{}",
+        String::from_utf8_lossy(&run.stderr)
     );
-    let page = std::fs::read_to_string(directory.path().join("run.html")).unwrap();
-    assert!(page.contains("\u{d7} SQLite"));
+    assert_eq!(directory.path().read_dir().unwrap().count(), 1);
+    let shown = bench(directory.path(), "show run");
+    assert_eq!(
+        String::from_utf8(shown.stdout),
+        String::from_utf8(run.stdout)
+    );
+    let stored = std::fs::read_to_string(directory.path().join("run")).unwrap();
+    (stored
+        .lines()
+        .skip(1)
+        .map(|line| serde_json::from_str(line).unwrap()))
+    .collect()
+}
+
+fn figure(measurement: &Value, metric: &str) -> f64 {
+    let figure = measurement["figures"][metric].as_f64();
+    figure.unwrap_or_else(|| panic!("no {metric}: {measurement}"))
 }
 
 #[test]
-fn a_shared_handle_is_measured_at_the_leader_and_at_a_follower() {
-    let directory = tempfile::tempdir_in(".").unwrap();
-    let run = bench(
-        directory.path(),
-        "--targets --systems ringlite-shared,ringlite-follower --repetitions 1 --seconds 0.2",
-    );
-    let words = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{words}");
-    let objects = objects(&run.stdout);
-    for system in ["ringlite-shared", "ringlite-follower"] {
-        let measures = of(&objects, system, "embedded", 3);
-        assert_eq!(measures.len(), 1, "{system}: {words}");
-        for measure in measures {
-            assert_eq!(measure["errors"], 0, "{measure}: {words}");
-            assert!(measure["leader_cpu_us"].is_number(), "{measure}");
-        }
+fn a_server_and_its_baseline_are_measured() {
+    let measurements = measure(&format!(
+        "--systems ringlite-tcp,sqlite --workloads append --clients 2 --baseline {BENCH}"
+    ));
+    let cases = measurements
+        .iter()
+        .map(|it| (it["system"].as_str(), it["is_baseline"] == true));
+    let expected = [
+        ("ringlite-tcp", false),
+        ("ringlite-tcp", true),
+        ("sqlite", false),
+    ];
+    assert!(cases.eq(expected.map(|(system, baseline)| (Some(system), baseline))));
+    for measurement in &measurements {
+        assert!(figure(measurement, "disk_bytes") >= 100.0, "{measurement}");
     }
 }
 
 #[test]
-fn both_apis_over_http_run_each_shape_of_request() {
-    let directory = tempfile::tempdir_in(".").unwrap();
-    let run = bench(
-        directory.path(),
-        "--systems ringlite-http,ringlite-hrana --connections 2 --seconds 0.2 --tables 3 \
-         --workloads insert-returning,insert-follower,read-100-rows,ten-rows",
-    );
-    let words = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{words}");
-    let objects = objects(&run.stdout);
-    for system in ["ringlite-http", "ringlite-hrana"] {
-        let measures = of(&objects, system, "http", 3);
-        assert_eq!(measures.len(), 4, "{system}: {words}");
-        for measure in measures {
-            assert_eq!(measure["errors"], 0, "{measure}: {words}");
-        }
-    }
-}
-
-#[test]
-fn a_killed_and_a_frozen_leader_are_measured_through_each_interface() {
-    let directory = tempfile::tempdir_in(".").unwrap();
-    let options = "--full --systems ringlite,ringlite-http --only=-leader --repetitions 1";
-    let run = bench(directory.path(), options);
-    assert!(run.status.success(), "{run:?}");
-    let objects = objects(&run.stdout);
-    for (system, transport) in [
-        ("ringlite", "tcp"),
-        ("ringlite", "embedded"),
-        ("ringlite-http", "http"),
+fn an_impossible_choice_is_rejected_with_its_cause() {
+    for (arguments, cause) in [
+        ("--systems mysql", "`postgres`"),
+        ("--systems etcd --workloads pgbench", "no system supports"),
+        ("--rate 5 --distance 5", "cannot be used with"),
+        ("show missing", "cannot read the run in missing"),
     ] {
-        let [killed, frozen] = of(&objects, system, transport, 3)[..] else {
-            panic!("{system}/{transport}: {objects:?}");
-        };
-        assert_eq!(killed["workload"], "kill-leader");
-        assert!(killed["failover_ms"].is_number(), "{killed}");
-        // A frozen leader is replaced only after the election timeout.
-        assert!(frozen["failover_ms"].as_f64() > Some(2000.0), "{frozen}");
+        let run = bench(Path::new("."), arguments);
+        let errors = String::from_utf8_lossy(&run.stderr);
+        assert!(!run.status.success() && errors.contains(cause), "{errors}");
     }
 }
 
 #[test]
-fn a_peer_that_is_not_installed_is_left_out() {
-    let directory = tempfile::tempdir_in(".").unwrap();
-    let run = Command::new(env!("CARGO_BIN_EXE_ringlite-bench"))
-        .args(["--systems", "rqlite", "--seconds", "0.1"])
-        .current_dir(directory.path())
-        .env("PATH", "/nowhere")
-        .env("HOME", "/nowhere")
-        .env_remove("GOBIN")
-        .output()
-        .unwrap();
-    let words = String::from_utf8_lossy(&run.stderr);
-    assert!(run.status.success(), "{words}");
-    assert!(words.contains("rqlited is not installed"), "{words}");
-    let missing = &objects(&run.stdout)[0]["about"]["missing"];
-    assert_eq!(missing[0]["system"], "rqlite");
+fn every_interface_runs_every_shape() {
+    let measurements = measure(
+        "--systems ringlite-tls,ringlite-http,ringlite-hrana,ringlite-embedded,ringlite-follower \
+         --workloads append-returning,append-follower,bulk,read-rows,mix,new-order --clients 2",
+    );
+    assert_eq!(measurements.len(), 5 * 5 + 2);
 }
 
 #[test]
-fn what_got_slower_is_told_by_the_exit_code() {
-    let directory = tempfile::tempdir().unwrap();
-    let line = |p50: f64| {
-        format!(
-            r#"{{"system":"ringlite","nodes":1,"transport":"embedded","workload":"insert-100",
-            "connections":1,"seconds":3.0,"commits":9,"errors":0,"rate":{},"p50_us":{p50},
-            "p90_us":1,"p99_us":1,"p999_us":1,"max_us":1,"raw_write_p50_us":40.0,
-            "round_trip_p50_us":20.0}}"#,
-            1e6 / p50
-        )
-        .replace('\n', "")
+fn every_failover_is_timed() {
+    let measurements = measure(
+        "--systems ringlite-tcp,ringlite-follower --workloads kill-leader,freeze-leader \
+         --clients 1",
+    );
+    assert_eq!(measurements.len(), 4);
+    for frozen in &measurements[2..] {
+        assert!(figure(frozen, "failover_ms") > 1_000.0, "{frozen}");
+    }
+}
+
+#[test]
+fn every_condition_takes_its_time() {
+    let one = |condition: &str| {
+        let system = "--systems ringlite-tcp --workloads append --clients 1";
+        figure(&measure(&format!("{system} {condition}"))[0], "throughput")
     };
-    for (name, p50) in [("before", 50.0), ("after", 80.0)] {
-        std::fs::write(directory.path().join(name), line(p50)).unwrap();
-    }
-    let slower = bench(directory.path(), "compare before after");
-    assert_eq!(slower.status.code(), Some(1));
-    let said = String::from_utf8_lossy(&slower.stdout);
-    assert!(said.contains("+60 % slower"), "{said}");
-    let faster = bench(directory.path(), "compare after before");
-    assert_eq!(faster.status.code(), Some(0));
+    // A commit needs a round trip to the leader, and one to a follower.
+    assert!(one("--distance 50000") <= 25.0);
+    assert!(one("--delay 25000") <= 25.0);
+    // Each commit has 25,000 random bytes, which take 20 ms at 10 Mbit/s.
+    let bulk = measure("--systems ringlite-http --workloads bulk --clients 1 --link 10");
+    assert!(figure(&bulk[0], "throughput") <= 55.0 && figure(&bulk[0], "network_bytes") > 25e3);
 }

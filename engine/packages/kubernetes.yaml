@@ -62,7 +62,7 @@ spec:
               app: ringlite
       containers:
         - name: ringlite
-          image: ringlite:0.4.0
+          image: ringlite:0.5.0
           env:
             - name: NAME
               valueFrom:

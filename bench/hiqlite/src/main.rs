@@ -1,43 +1,30 @@
 //! A node of hiqlite, and the load on its cluster from within this process, as hiqlite is used.
 //!
-//! `ringlite-bench-hiqlite ID DATA RAFT,API RAFT,API RAFT,API` is started by `ringlite-bench`,
-//! which says on standard input what to do.
+//! `ringlite-bench` starts `ringlite-bench-hiqlite ID DATA RAFT,API RAFT,API RAFT,API`, and sends
+//! it requests on standard input. Each request and each response is a line of JSON.
 
-#[path = "../../src/drive.rs"]
-mod drive;
-#[path = "../../src/operation.rs"]
-#[allow(dead_code)]
-mod operation;
-#[path = "../../src/outcome.rs"]
-#[allow(dead_code)]
-mod outcome;
-#[path = "../../src/pace.rs"]
-#[allow(dead_code)]
-mod pace;
-#[path = "../../src/requests.rs"]
-#[allow(dead_code)]
-mod requests;
+#![expect(dead_code, reason = "it needs only parts of the benchmark's files")]
+
+#[path = "../../src/generator.rs"]
+mod generator;
+#[path = "../../src/tables.rs"]
+mod tables;
 #[path = "../../src/workload.rs"]
-#[allow(dead_code)]
 mod workload;
 
 use std::borrow::Cow;
-use std::io::{BufRead as _, Write as _};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
+use anyhow::{Context as _, Result, bail, ensure};
 use hiqlite::{Client, LogSync, Node, NodeConfig, Param, Params};
+use serde::Deserialize;
+use tokio::task::{JoinSet, block_in_place};
+use tokio::time::timeout;
 
-use drive::{Ask, Told, WireOutcome};
-use operation::{Operation, Parameter, Statement};
-use outcome::{FAILURE_PAUSE, Failure, Outcome};
-use pace::{Pace, Window};
-use requests::Requests;
-use workload::{ROW_BYTES, Workload};
+use crate::generator::{Caller, FAILURE_PAUSE, Load, Outcome};
+use crate::workload::{Operation, Parameter, Statement, Workload, only_reads};
 
-/// The allocator that hiqlite's own server may be built with is another one; all systems in
-/// processes of this bench get the same.
+/// The same as in Ringlite's nodes.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -47,46 +34,42 @@ const HIQLITE_VERSION: &str = "0.15.3";
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Failed = Box<dyn std::error::Error + Send + Sync>;
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Request {
+    /// Fails unless this node is the leader, and all nodes vote.
+    CheckLeader,
+    Execute(Vec<Operation>),
+    /// Appends a row, and retries until that succeeds.
+    Append,
+    Load(Load),
+}
 
 #[tokio::main]
-async fn main() -> Result<(), Failed> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_some_and(|word| word == "--version") {
+async fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if arguments == ["--version"] {
         println!("hiqlite {HIQLITE_VERSION}");
         return Ok(());
     }
-    let client = start(&words).await?;
-    let (asks, mut asked) = tokio::sync::mpsc::unbounded_channel();
-    std::thread::spawn(move || {
-        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if asks.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    while let Some(line) = asked.recv().await {
-        let told = match serde_json::from_str(&line) {
-            Ok(ask) => answer(&client, ask).await,
-            Err(error) => Err(error.into()),
-        };
-        let told = told.unwrap_or_else(|error| Told::Failed(error.to_string()));
-        let mut output = std::io::stdout().lock();
-        serde_json::to_writer(&mut output, &told)?;
-        output.write_all(b"\n")?;
-        output.flush()?;
+    let client = start(&arguments).await?;
+    let mut lines = std::io::stdin().lines();
+    while let Some(line) = block_in_place(|| lines.next()) {
+        let result = serve(client.clone(), serde_json::from_str(&line?)?).await;
+        let result = result.map_err(|error| format!("{error:#}"));
+        println!("{}", serde_json::to_string(&result)?);
     }
     Ok(())
 }
 
-async fn start(words: &[String]) -> Result<Client, Failed> {
-    let [id, data, members @ ..] = words else {
-        return Err("usage: ringlite-bench-hiqlite ID DATA RAFT,API...".into());
+async fn start(arguments: &[String]) -> Result<Client> {
+    let [id, data, members @ ..] = arguments else {
+        bail!("usage: ringlite-bench-hiqlite ID DATA RAFT,API...");
     };
     let node_id = id.parse()?;
     let mut nodes = Vec::new();
     for (id, addresses) in (1..).zip(members) {
-        let (addr_raft, addr_api) = addresses.split_once(',').ok_or("RAFT,API")?;
+        let (addr_raft, addr_api) = addresses.split_once(',').context("RAFT,API")?;
         nodes.push(Node {
             id,
             addr_raft: addr_raft.to_owned(),
@@ -109,147 +92,69 @@ async fn start(words: &[String]) -> Result<Client, Failed> {
     Ok(client)
 }
 
-async fn answer(client: &Client, ask: Ask) -> Result<Told, Failed> {
-    Ok(match ask {
-        Ask::Leads => {
-            let metrics = client.metrics_db().await?;
-            let voters = metrics.membership_config.voter_ids().count();
-            let nodes = metrics.membership_config.nodes().count();
-            Told::Leads(client.is_leader_db().await && voters == nodes && nodes > 1)
+async fn serve(mut client: Client, request: Request) -> Result<Outcome> {
+    match request {
+        Request::CheckLeader => {
+            let members = client.metrics_db().await?.membership_config;
+            ensure!(client.is_leader_db().await && members.voter_ids().count() == 3);
         }
-        Ask::Insert => {
-            tokio::time::timeout(FAILOVER_TIMEOUT, insert_with_retries(client)).await?;
-            Told::Done
-        }
-        Ask::Prepare { workloads } => {
-            let workloads = workloads.iter().filter_map(|name| Workload::named(name));
-            for operation in Operation::preparation(&workloads.collect::<Vec<_>>()) {
-                let done = perform(client, operation).await;
-                done.map_err(|failure| failure.words)?;
-            }
-            Told::Done
-        }
-        Ask::Load {
-            workload,
-            connections,
-            pace,
-            length,
-        } => {
-            let workload = Workload::named(&workload).ok_or("an unknown workload")?;
-            Told::Loaded(load(client, workload, connections, pace.into(), length).await)
-        }
-    })
-}
-
-async fn insert_with_retries(client: &Client) {
-    loop {
-        let insert = perform(client, Operation::Insert(vec![0; ROW_BYTES]));
-        if let Ok(Ok(())) = tokio::time::timeout(ATTEMPT_TIMEOUT, insert).await {
-            return;
-        }
-        Timer::after(FAILURE_PAUSE).await;
-    }
-}
-
-async fn load(
-    client: &Client,
-    workload: Workload,
-    connections: usize,
-    pace: Pace,
-    length: Duration,
-) -> WireOutcome {
-    let total = Arc::new(Mutex::new(Outcome::new()));
-    let window = Window::after_warm_up(pace, length);
-    let mut tasks = Vec::new();
-    for index in 0..connections {
-        let client = client.clone();
-        let total = Arc::clone(&total);
-        let requests = Requests::of_connection(workload, window, index, connections);
-        tasks.push(tokio::spawn(async move {
-            let outcome = drive(&client, requests).await;
-            let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
-            total.merge(outcome);
-        }));
-    }
-    for task in tasks {
-        // A task that panicked has said so, and its requests are missing from the count.
-        let _ = task.await;
-    }
-    let total = total.lock().unwrap_or_else(PoisonError::into_inner);
-    WireOutcome::from(&*total)
-}
-
-/// The timer is not tokio's, which rounds up to whole milliseconds: these would be in the latencies
-/// of open loops.
-async fn drive(client: &Client, mut requests: Requests) -> Outcome {
-    let mut outcome = Outcome::new();
-    let deadline = requests.deadline();
-    let work = async {
-        while let Some((due, operation)) = requests.next_due() {
-            if due > Instant::now() {
-                Timer::at(due).await;
-            }
-            requests.send(due);
-            let answer = perform(client, operation).await;
-            let failed = answer.is_err();
-            requests.answered(answer, &mut outcome);
-            if failed {
-                Timer::after(FAILURE_PAUSE).await;
-                requests.resume();
+        Request::Execute(operations) => {
+            for operation in operations {
+                client.call(&operation).await?;
             }
         }
-    };
-    // What has been counted stays if it is too late for the rest.
-    let _ = tokio::time::timeout_at(deadline.into(), work).await;
-    requests.end(&mut outcome);
-    outcome
-}
-
-async fn perform(client: &Client, operation: Operation) -> Result<(), Failure> {
-    let reads = operation.reads();
-    let mut statements = operation.into_statements();
-    if reads || statements.len() == 1 {
-        let Some((sql, parameters)) = statements.pop().map(said) else {
-            return Ok(());
-        };
-        if reads {
-            let rows = client.query_consistent(sql, parameters).await;
-            let found = rows.map_err(failure)?.into_iter().next().is_some();
-            return if found {
-                Ok(())
-            } else {
-                Err(Failure {
-                    kind: "answer".to_owned(),
-                    words: "no row has the key".to_owned(),
-                })
+        Request::Append => {
+            let append = Workload::Append.operation(&mut fastrand::Rng::new());
+            let retries = async {
+                while !matches!(
+                    timeout(ATTEMPT_TIMEOUT, client.call(&append)).await,
+                    Ok(Ok(()))
+                ) {
+                    smol::Timer::after(FAILURE_PAUSE).await;
+                }
             };
+            timeout(FAILOVER_TIMEOUT, retries).await?;
         }
-        client.execute(sql, parameters).await.map_err(failure)?;
-        return Ok(());
+        Request::Load(load) => {
+            let start = Instant::now();
+            let tasks = (0..load.clients).map(|number| load.drive(client.clone(), number, start));
+            return Ok(JoinSet::from_iter(tasks)
+                .join_all()
+                .await
+                .into_iter()
+                .collect());
+        }
     }
-    let answers = client.txn(statements.into_iter().map(said)).await;
-    for answer in answers.map_err(failure)? {
-        answer.map_err(failure)?;
-    }
-    Ok(())
+    Ok(Outcome::default())
 }
 
-fn said(statement: Statement) -> (&'static str, Params) {
-    let Statement { sql, parameters } = statement;
-    let parameters = parameters.into_iter().map(|parameter| match parameter {
-        Parameter::Integer(integer) => Param::from(integer),
+impl Caller for Client {
+    async fn call(&mut self, operation: &[Statement]) -> Result<()> {
+        match operation {
+            [only] if only_reads(operation) => {
+                let rows = self
+                    .query_consistent(only.sql.clone(), parameters(only))
+                    .await?;
+                ensure!(!rows.is_empty(), "a query has returned no row");
+            }
+            [only] => _ = self.execute(only.sql.clone(), parameters(only)).await?,
+            _ => {
+                let statements = operation.iter().map(|it| (it.sql.clone(), parameters(it)));
+                for result in self.txn(Vec::from_iter(statements)).await? {
+                    result?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parameters(statement: &Statement) -> Params {
+    let parameters = statement.parameters.iter().cloned();
+    Params::from_iter(parameters.map(|parameter| match parameter {
+        Parameter::Integer(integer) => Param::Integer(integer),
         Parameter::Real(real) => Param::Real(real),
         Parameter::Text(text) => Param::Text(text),
-        Parameter::Blob(bytes) => Param::from(bytes),
-    });
-    (sql, parameters.collect())
-}
-
-#[allow(clippy::needless_pass_by_value)] // For `map_err`.
-fn failure(error: hiqlite::Error) -> Failure {
-    let words = error.to_string();
-    Failure {
-        kind: words.chars().take(60).collect(),
-        words,
-    }
+        Parameter::Blob(bytes) => Param::Blob(bytes),
+    }))
 }

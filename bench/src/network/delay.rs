@@ -8,9 +8,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result};
 use rustix::event::{PollFd, PollFlags, Timespec};
-
-use crate::error::MeasureError;
 
 /// As large as the packets on loopback, which keeps the relay's CPU time low.
 pub(super) const MTU: usize = 65_000;
@@ -20,14 +19,15 @@ const DESTINATION: usize = 19;
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Creates a TUN device in the current namespace. It lasts as long as the file.
-pub(super) fn create_device(name: &str) -> Result<File, MeasureError> {
-    let failed = |error: io::Error| MeasureError::Network(format!("/dev/net/tun: {error}"));
+pub(super) fn create_device(name: &str) -> Result<File> {
     let mut options = File::options();
     options
         .read(true)
         .write(true)
         .custom_flags(libc::O_NONBLOCK);
-    let file = options.open("/dev/net/tun").map_err(failed)?;
+    let file = options
+        .open("/dev/net/tun")
+        .context("cannot open /dev/net/tun")?;
     // SAFETY: All fields of `ifreq` are integers or raw pointers.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
@@ -36,7 +36,7 @@ pub(super) fn create_device(name: &str) -> Result<File, MeasureError> {
     request.ifr_ifru.ifru_flags = (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short;
     // SAFETY: TUNSETIFF reads and writes one `ifreq`.
     if unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) } < 0 {
-        return Err(failed(io::Error::last_os_error()));
+        return Err(io::Error::last_os_error()).context("cannot create a TUN device");
     }
     Ok(file)
 }

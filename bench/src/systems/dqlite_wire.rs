@@ -1,131 +1,103 @@
-//! One client connection of the load generator: dqlite's wire protocol, which Ringlite
-//! speaks too, one request at a time.
+//! A client of dqlite's wire protocol, which is also Ringlite's protocol over TCP.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use futures_lite::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use anyhow::{Result, bail};
 use ringlite::Value;
 use ringlite_protocol::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Request, Response,
     VFS_NAME, WireError, encode_execute, encode_execute_sql, encode_query,
 };
+use smol::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use smol::net::TcpStream;
 
-use crate::error::LoadError;
-use crate::load::Client;
-use crate::operation::{self, Operation, Parameter, Statement};
+use super::remote::{Client, check_rows, dial};
+use crate::generator::Busy;
+use crate::tables::DATABASE;
+use crate::workload::{Parameter, Statement};
 
-/// SQLite's code for a parameter that a statement does not have.
-const SQLITE_RANGE: u64 = 25;
-/// The answers that are measured have little more than 1 KiB.
-const RECEIVE_BYTES: usize = 4096;
+const SQLITE_BUSY: u64 = 5;
 
-/// How bytes get to a node.
-pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Sized + 'static {
-    async fn connect(address: SocketAddr) -> Result<Self, LoadError>;
+pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Sized {
+    async fn connect(address: SocketAddr) -> Result<Self>;
 }
 
 impl Transport for TcpStream {
-    async fn connect(address: SocketAddr) -> Result<Self, LoadError> {
-        let stream = Self::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(stream)
+    async fn connect(address: SocketAddr) -> Result<Self> {
+        dial(address).await
     }
 }
 
-/// A connection to a node.
-pub(crate) struct Connection<T = TcpStream> {
-    node: SocketAddr,
-    stream: T,
-    outgoing: Vec<u8>,
-    received: Box<[u8]>,
-    /// How much of `received` is there and not handled yet.
-    received_bytes: usize,
-    /// The prepared statements by their text.
-    statements: HashMap<&'static str, u32>,
-    /// Whether the node takes a transaction as one text. An old dqlite gives all parameters to its
-    /// first statement, and so refuses it.
-    takes_scripts: bool,
+pub(super) struct Connection<T = TcpStream> {
+    stream: BufReader<T>,
+    buffer: Vec<u8>,
+    /// Only a leader opens the database, so that happens with the first statement.
+    is_open: bool,
+    /// The ids of the prepared statements.
+    statements: HashMap<String, u32>,
 }
 
 impl<T: Transport> Client for Connection<T> {
-    /// Follows what one node says about the leader; the leader has to say so itself.
-    async fn to_leader_by(address: SocketAddr) -> Result<Option<Self>, LoadError> {
-        let mut node = Self::dial(address).await?;
-        let Some(leader) = node.ask_for_leader().await? else {
-            return Ok(None);
-        };
-        if leader != address {
-            node = Self::dial(leader).await?;
-            if node.ask_for_leader().await? != Some(leader) {
-                return Ok(None);
-            }
-        }
-        node.open().await?;
-        Ok(Some(node))
+    async fn connect(address: SocketAddr) -> Result<Self> {
+        let mut stream = T::connect(address).await?;
+        stream.write_all(&PROTOCOL_VERSION.to_le_bytes()).await?;
+        Ok(Self {
+            stream: BufReader::new(stream),
+            buffer: Vec::new(),
+            is_open: false,
+            statements: HashMap::new(),
+        })
     }
 
-    fn leader(&self) -> SocketAddr {
-        self.node
+    async fn leads(&mut self, own: SocketAddr) -> Result<bool> {
+        let response = self.exchange(|out| Request::Leader.encode(out)).await?;
+        Ok(matches!(response, Response::Server { address, .. } if address.parse() == Ok(own)))
     }
 
-    /// A single statement is prepared once; those of a transaction go as one text.
-    async fn perform(&mut self, operation: Operation) -> Result<(), LoadError> {
-        let mut statements = operation.into_statements();
-        if statements.len() > 1 {
-            return self.transact(statements).await;
+    /// A single statement is prepared once. Several go as one script, which returns no rows.
+    async fn request(&mut self, statements: &[Statement]) -> Result<()> {
+        if !self.is_open {
+            let open = Request::Open {
+                name: DATABASE.to_owned(),
+                flags: 0,
+                vfs: VFS_NAME.to_owned(),
+            };
+            self.exchange(|out| open.encode(out)).await?;
+            self.is_open = true;
         }
-        let Some(statement) = statements.pop() else {
+        let parameters = statements.iter().flat_map(|it| &it.parameters);
+        let values = Vec::from_iter(parameters.map(value));
+        let [statement] = statements else {
+            let sql = Vec::from_iter(statements.iter().map(|it| &*it.sql)).join("; ");
+            let script = format!("BEGIN IMMEDIATE; {sql}; COMMIT");
+            self.exchange(|out| encode_execute_sql(out, 0, &script, &values))
+                .await?;
             return Ok(());
         };
+        let id = self.prepare(&statement.sql).await?;
         if !statement.has_rows() {
-            return self.execute(statement).await;
+            self.exchange(|out| encode_execute(out, 0, id, &values))
+                .await?;
+            return Ok(());
         }
-        let id = self.prepared(statement.sql).await?;
-        let parameters = values(statement.parameters);
-        let first = self
-            .exchange(|out| encode_query(out, 0, id, &parameters))
+        let mut response = self
+            .exchange(|out| encode_query(out, 0, id, &values))
             .await?;
-        self.take_rows(first).await
+        let mut rows = 0;
+        while let Response::Rows(batch) = response {
+            rows += batch.rows.len();
+            if batch.complete {
+                break;
+            }
+            response = self.receive().await?;
+        }
+        check_rows(statements, rows)
     }
 }
 
 impl<T: Transport> Connection<T> {
-    async fn dial(address: SocketAddr) -> Result<Self, LoadError> {
-        let mut stream = T::connect(address).await?;
-        stream.write_all(&PROTOCOL_VERSION.to_le_bytes()).await?;
-        Ok(Self {
-            node: address,
-            stream,
-            outgoing: Vec::new(),
-            received: vec![0; RECEIVE_BYTES].into(),
-            received_bytes: 0,
-            statements: HashMap::new(),
-            takes_scripts: true,
-        })
-    }
-
-    async fn ask_for_leader(&mut self) -> Result<Option<SocketAddr>, LoadError> {
-        match self.call(&Request::Leader).await? {
-            Response::Server { address, .. } => Ok(address.parse().ok()),
-            other => Err(LoadError::unexpected(other)),
-        }
-    }
-
-    async fn open(&mut self) -> Result<(), LoadError> {
-        let open = Request::Open {
-            name: operation::DATABASE.to_owned(),
-            flags: 0,
-            vfs: VFS_NAME.to_owned(),
-        };
-        match self.call(&open).await? {
-            Response::Database { .. } => Ok(()),
-            other => Err(LoadError::unexpected(other)),
-        }
-    }
-
-    async fn prepared(&mut self, sql: &'static str) -> Result<u32, LoadError> {
+    async fn prepare(&mut self, sql: &str) -> Result<u32> {
         if let Some(id) = self.statements.get(sql) {
             return Ok(*id);
         }
@@ -134,149 +106,42 @@ impl<T: Transport> Connection<T> {
             sql: sql.to_owned(),
             with_tail: false,
         };
-        match self.call(&prepare).await? {
-            Response::Statement { id, .. } => {
-                self.statements.insert(sql, id);
-                Ok(id)
-            }
-            other => Err(LoadError::unexpected(other)),
+        match self.exchange(|out| prepare.encode(out)).await? {
+            Response::Statement { id, .. } => Ok(*self.statements.entry(sql.into()).or_insert(id)),
+            other => bail!("unexpected response {}", other.name()),
         }
     }
 
-    /// Runs statements as one transaction, which is rolled back if one of them fails.
-    async fn transact(&mut self, statements: Vec<Statement>) -> Result<(), LoadError> {
-        let answer = if self.takes_scripts {
-            let (script, parameters) = operation::as_script(statements.clone());
-            let answer = self.execute_text(&script, &values(parameters)).await;
-            if matches!(
-                &answer,
-                Err(LoadError::Failure {
-                    code: SQLITE_RANGE,
-                    ..
-                })
-            ) {
-                // BEGIN, which has no parameters, was refused: nothing was done.
-                self.takes_scripts = false;
-                return Box::pin(self.transact(statements)).await;
-            }
-            answer
-        } else {
-            self.execute_each(statements).await
-        };
-        if matches!(&answer, Err(error) if error.leaves_connection()) {
-            // Where BEGIN has failed there is nothing to roll back, which it says.
-            let _ = self.execute_text("ROLLBACK", &[]).await;
-        }
-        answer
-    }
-
-    async fn execute_each(&mut self, statements: Vec<Statement>) -> Result<(), LoadError> {
-        self.execute_text("BEGIN IMMEDIATE", &[]).await?;
-        for statement in statements {
-            self.execute(statement).await?;
-        }
-        self.execute_text("COMMIT", &[]).await
-    }
-
-    async fn execute(&mut self, statement: Statement) -> Result<(), LoadError> {
-        let id = self.prepared(statement.sql).await?;
-        let parameters = values(statement.parameters);
-        let answer = self
-            .exchange(|out| encode_execute(out, 0, id, &parameters))
-            .await?;
-        expect_result(answer)
-    }
-
-    async fn execute_text(&mut self, sql: &str, parameters: &[Value]) -> Result<(), LoadError> {
-        let answer = self
-            .exchange(|out| encode_execute_sql(out, 0, sql, parameters))
-            .await?;
-        expect_result(answer)
-    }
-
-    /// Takes the rest of a result that may come in several frames.
-    async fn take_rows(&mut self, first: Response) -> Result<(), LoadError> {
-        let mut answer = first;
-        let mut rows = 0;
-        loop {
-            match answer {
-                Response::Rows(batch) => {
-                    rows += batch.rows.len();
-                    if batch.complete {
-                        break;
-                    }
-                }
-                other => return Err(LoadError::unexpected(other)),
-            }
-            answer = self.receive().await?;
-        }
-        if rows == 0 {
-            return Err(LoadError::Answer("no row has the key".to_owned()));
-        }
-        Ok(())
-    }
-
-    async fn call(&mut self, request: &Request) -> Result<Response, LoadError> {
-        self.exchange(|out| request.encode(out)).await
-    }
-
-    /// Sends a request and waits for its answer.
     async fn exchange(
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
-    ) -> Result<Response, LoadError> {
-        self.outgoing.clear();
-        encode(&mut self.outgoing)?;
-        self.stream.write_all(&self.outgoing).await?;
+    ) -> Result<Response> {
+        self.buffer.clear();
+        encode(&mut self.buffer)?;
+        self.stream.write_all(&self.buffer).await?;
         self.stream.flush().await?;
         self.receive().await
     }
 
-    async fn receive(&mut self) -> Result<Response, LoadError> {
-        loop {
-            if let Some(response) = self.take_response()? {
-                return Ok(response);
-            }
-            let free = &mut self.received[self.received_bytes..];
-            match self.stream.read(free).await? {
-                0 => return Err(LoadError::Closed),
-                bytes => self.received_bytes += bytes,
-            }
+    async fn receive(&mut self) -> Result<Response> {
+        let mut header = [0; FRAME_HEADER_BYTES];
+        self.stream.read_exact(&mut header).await?;
+        let header = FrameHeader::parse(header);
+        self.buffer.resize(header.body_bytes(FRAME_BYTES_MAX)?, 0);
+        self.stream.read_exact(&mut self.buffer).await?;
+        match Response::decode(header.kind, header.schema, &self.buffer)? {
+            Response::Failure { code, .. } if code & 0xff == SQLITE_BUSY => Err(Busy.into()),
+            Response::Failure { code, message } => bail!("code {code}: {message}"),
+            response => Ok(response),
         }
-    }
-
-    /// The next answer, if all of it has arrived.
-    fn take_response(&mut self) -> Result<Option<Response>, LoadError> {
-        let received = &self.received[..self.received_bytes];
-        let Some(header) = received.first_chunk::<FRAME_HEADER_BYTES>() else {
-            return Ok(None);
-        };
-        let header = FrameHeader::parse(*header);
-        let frame_bytes = FRAME_HEADER_BYTES + header.body_bytes(FRAME_BYTES_MAX)?;
-        if frame_bytes > self.received.len() {
-            self.received = [received, &vec![0; frame_bytes - received.len()]]
-                .concat()
-                .into();
-            return Ok(None);
-        }
-        let Some(body) = received.get(FRAME_HEADER_BYTES..frame_bytes) else {
-            return Ok(None);
-        };
-        let response = Response::decode(header.kind, header.schema, body)?;
-        self.received
-            .copy_within(frame_bytes..self.received_bytes, 0);
-        self.received_bytes -= frame_bytes;
-        Ok(Some(response))
     }
 }
 
-fn expect_result(answer: Response) -> Result<(), LoadError> {
-    match answer {
-        Response::Result { .. } => Ok(()),
-        other => Err(LoadError::unexpected(other)),
+pub(super) fn value(parameter: &Parameter) -> Value {
+    match parameter {
+        Parameter::Integer(integer) => Value::Integer(*integer),
+        Parameter::Real(real) => Value::Real(*real),
+        Parameter::Text(text) => Value::Text(text.clone()),
+        Parameter::Blob(bytes) => Value::Blob(bytes.clone()),
     }
-}
-
-fn values(parameters: Vec<Parameter>) -> Vec<Value> {
-    parameters.into_iter().map(Value::from).collect()
 }

@@ -1,296 +1,162 @@
-//! Ringlite with a node in this process: no network between the callers and it.
+//! Ringlite with a node in this process, and the other nodes as servers.
 
 use std::hint::black_box;
-use std::path::Path;
-use std::thread::ScopedJoinHandle;
+use std::slice;
 use std::time::{Duration, Instant};
 
-use ringlite::{Client, Database, Node, ReadLevel, Row, Statements as _, Value};
-use ringlite_types::statistics::StageTimes;
+use anyhow::{Result, bail};
+use ringlite::{Client, Database, Node, Rows, Statements as _, Value};
 use rustix::process::Signal;
 
-use crate::error::MeasureError;
-use crate::load::{Caller, Load, WRITES_BEFORE_FAILOVER, gather};
-use crate::operation::{DATABASE, Operation, READ, Statement};
-use crate::outcome::{Failure, Outcome};
-use crate::pace::Window;
-use crate::process::Process;
-use crate::requests::Requests;
-use crate::systems::remote::free_addresses;
-use crate::systems::{Kind, System, served};
-use crate::threads::{self, Call};
-use crate::workload::{ROW_BYTES, Workload};
+use super::dqlite_wire::value;
+use super::remote::{WRITES_BEFORE_FAILOVER, check_rows};
+use super::{Kind, NODES, Site, System, served};
+use crate::generator::{Caller, Load, Outcome};
+use crate::process::{Process, attached, retry};
+use crate::tables::DATABASE;
+use crate::workload::{Operation, Statement, Workload};
 
-/// Threads that the asynchronous callers are spread over.
-const THREADS: usize = 2;
-const START_PATIENCE: Duration = Duration::from_secs(60);
-const START_PAUSE: Duration = Duration::from_millis(50);
+/// The threads that run the clients of single writes, as tasks.
+const TASK_THREADS: usize = 2;
 
-/// A node in this process, and the others of its cluster as processes.
+/// Node 1 is the leader.
 pub(super) struct Embedded {
     node: Node,
-    /// The id of `node`. Node 1 leads.
-    id: usize,
     others: Vec<Process>,
-    shares_handle: bool,
-    /// They stay open, as those of a program do.
-    handles: Vec<Database>,
+}
+
+pub(super) fn start(kind: Kind, site: &Site<'_>) -> Result<Embedded> {
+    let own = if kind == Kind::RingliteFollower { 2 } else { 1 };
+    let (mut builder, mut others) = (Node::builder(site.data(own)), Vec::new());
+    if kind != Kind::RingliteSingle {
+        // The leader gets the first core, whether or not it is in this process.
+        let cores = ringlite_runtime::machine::cores::cores(site.directory);
+        let core = |id: usize| cores.get(id - 1).or(cores.last()).copied().unwrap_or(0);
+        for id in (1..=NODES).filter(|id| *id != own) {
+            let mut command = attached(&site.program);
+            served::serve(site, id, &mut command).arg(format!("--cores={}", core(id)));
+            others.push(site.spawn(id, &mut command)?);
+        }
+        let addresses = site.clients.iter().map(ToString::to_string);
+        builder = (builder.id(own as u64).core(core(own)))
+            .listen(site.clients[own - 1].to_string())
+            .cluster((1..).zip(addresses));
+    }
+    let embedded = Embedded {
+        node: builder.start()?,
+        others,
+    };
+    embedded.restore_leader()?;
+    Ok(embedded)
 }
 
 impl Embedded {
-    /// Starts the nodes of `kind` with their data below `directory`. The leader gets the first
-    /// core, whether or not it is in this process.
-    pub(super) fn start(directory: &Path, kind: Kind) -> Result<Self, MeasureError> {
-        let (nodes, lease) = (kind.nodes(), kind == Kind::EmbeddedLeased);
-        let own = match kind {
-            Kind::SharedHandle { leads: false } => 2,
-            _ => 1,
-        };
-        let builder = Node::builder(directory.join(format!("node-{own}"))).lease(lease);
-        let mut others = Vec::new();
-        let node = if nodes == 1 {
-            builder.start()?
-        } else {
-            let addresses = free_addresses(nodes, 1)?.concat();
-            let cores = ringlite_runtime::machine::cores::cores(directory);
-            let core = |id: usize| cores.get(id - 1).or(cores.last()).copied().unwrap_or(0);
-            let program = std::env::current_exe().map_err(MeasureError::Processes)?;
-            for id in (1..=nodes).filter(|id| *id != own) {
-                let mut words = served::arguments(directory, &addresses, id);
-                words.extend(["--cores".to_owned(), core(id).to_string()]);
-                words.extend(lease.then(|| served::LEASE.to_owned()));
-                let log = directory.join(format!("node-{id}.log"));
-                let other = Process::start(&program, &words, &log, false);
-                others.push(other.map_err(MeasureError::Processes)?);
+    /// After an election, a load would measure another role than its name says.
+    fn restore_leader(&self) -> Result<()> {
+        retry(|| {
+            let leader = self.node.wait_for_leader(Duration::from_secs(1))?;
+            if self.others.is_empty() || leader.id.0 == 1 {
+                return Ok(());
             }
-            let node = builder
-                .id(own as u64)
-                .core(core(own))
-                .listen(addresses[own - 1].clone())
-                .cluster((1..).zip(addresses.clone()))
-                .start()?;
-            lead(&node)?;
-            node
-        };
-        Ok(Self {
-            node,
-            id: own,
-            others,
-            shares_handle: matches!(kind, Kind::SharedHandle { .. }),
-            handles: Vec::new(),
-        })
-    }
-
-    /// Handles of the database, each with a session of its own.
-    fn handles(&mut self, count: usize) -> Result<&[Database], MeasureError> {
-        while self.handles.len() < count {
-            self.handles.push(self.node.database(DATABASE)?);
-        }
-        Ok(&self.handles[..count])
-    }
-
-    /// A thread of the program. All have the same handle.
-    fn thread(&mut self, workload: Workload) -> Result<Thread, MeasureError> {
-        let level = match workload {
-            Workload::ReadLeader => ReadLevel::Leader,
-            Workload::ReadLocal => ReadLevel::LOCAL,
-            _ => ReadLevel::Linearizable,
-        };
-        let database = self.handles(1)?[0].clone();
-        Ok(Thread { database, level })
-    }
-
-    /// Runs many callers as tasks of a few threads, each with its own handle unless they share one.
-    fn spread(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
-        let count = if self.shares_handle {
-            1
-        } else {
-            load.connections
-        };
-        let handles = self.handles(count)?.iter().cloned().cycle();
-        let sessions: Vec<_> = handles.take(load.connections).enumerate().collect();
-        let window = Window::after_warm_up(load.pace, length);
-        std::thread::scope(|scope| {
-            let threads: Vec<ScopedJoinHandle<'_, _>> = sessions
-                .chunks(load.connections.div_ceil(THREADS))
-                .map(|chunk| {
-                    let chunk = chunk.to_vec();
-                    scope.spawn(move || {
-                        let callers = chunk.into_iter().map(|(index, database)| {
-                            let (workload, connections) = (load.workload, load.connections);
-                            let requests =
-                                Requests::of_connection(workload, window, index, connections);
-                            (database, requests)
-                        });
-                        smol::block_on(gather(callers))
-                    })
-                })
-                .collect();
-            let mut total = Outcome::new();
-            for thread in threads {
-                let outcome = thread.join();
-                total.merge(outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-            }
-            Ok(total)
+            Client::connect_to(&leader.address)?.transfer_leadership(1)?;
+            bail!("node 1 has not become the leader")
         })
     }
 }
 
 impl System for Embedded {
-    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError> {
-        let mut thread = self.thread(Workload::Insert)?;
-        for operation in Operation::other_tables(tables).chain(Operation::preparation(workloads)) {
-            thread.call(operation).map_err(MeasureError::Prepare)?;
+    fn execute(&mut self, operations: Vec<Operation>) -> Result<()> {
+        if operations.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let database = self.node.database(DATABASE)?;
+        operations.iter().try_for_each(|it| run(&database, it))
     }
 
-    fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
-        if load.connections > 1 && !blocks(load.workload) {
-            return self.spread(load, length);
+    /// Reads and transactions run in the calling thread, so each client is a thread, with a clone
+    /// of one handle. A single write only waits, which a task with its own handle can do as well.
+    fn load(&mut self, load: Load, _: Duration) -> Result<Outcome> {
+        use Workload::{Append, Bulk, Indexed};
+        self.restore_leader()?;
+        if load.clients > 1 && matches!(load.workload, Append | Indexed | Bulk) {
+            let tasks = (0..load.clients).map(|_| self.node.database(DATABASE).map(Task));
+            return Ok(load.in_threads(tasks.collect::<Result<_, _>>()?, TASK_THREADS));
         }
-        let thread = self.thread(load.workload)?;
-        let mut threads = vec![thread; load.connections];
-        Ok(threads::run(&mut threads, load, length))
+        let database = self.node.database(DATABASE)?;
+        let threads = Vec::from_iter((0..load.clients).map(|_| Thread(database.clone())));
+        let count = threads.len();
+        Ok(load.in_threads(threads, count))
     }
 
     fn processes(&self) -> Vec<u32> {
-        let mut processes: Vec<_> = self.others.iter().map(Process::id).collect();
-        processes.insert(self.id - 1, std::process::id());
-        processes
+        let others = self.others.iter().map(|node| node.child.id());
+        others.chain([std::process::id()]).collect()
     }
 
-    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
-        // After an election, the load would measure another role than its name says.
-        if !self.others.is_empty() {
-            lead(&self.node)?;
-        }
-        Ok(Some(self.processes()[0]))
-    }
-
-    fn fail_over(&mut self, signal: Signal) -> Result<Duration, MeasureError> {
-        assert_ne!(self.id, 1, "the leader is another process");
-        let mut thread = self.thread(Workload::Insert)?;
-        let mut insert = || thread.call(Operation::Insert(vec![0; ROW_BYTES]));
-        for _ in 0..WRITES_BEFORE_FAILOVER {
-            insert().map_err(MeasureError::Prepare)?;
-        }
-        lead(&self.node)?;
-        (self.others[0].signal(signal)).map_err(MeasureError::Disturbance)?;
+    fn fail_over(&mut self, signal: Signal) -> Result<Duration> {
+        let append = Workload::Append.operation(&mut fastrand::Rng::new());
+        let database = self.node.database(DATABASE)?;
+        (0..WRITES_BEFORE_FAILOVER).try_for_each(|_| run(&database, &append))?;
+        self.restore_leader()?;
+        self.others[0].signal(signal)?;
         let stopped = Instant::now();
         // The handle itself finds the next leader.
-        insert().map_err(MeasureError::Prepare)?;
+        run(&database, &append)?;
         Ok(stopped.elapsed())
     }
+}
 
-    fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
-        Ok(self.node.stages()?)
+struct Thread(Database);
+
+impl Caller for Thread {
+    async fn call(&mut self, operation: &[Statement]) -> Result<()> {
+        run(&self.0, operation)
     }
 }
 
-/// Waits until node 1 leads, which it is asked to where another one was elected.
-fn lead(node: &Node) -> Result<(), MeasureError> {
-    let start = Instant::now();
-    loop {
-        let leader = node.wait_for_leader(START_PATIENCE)?;
-        if leader.id.0 == 1 {
-            return Ok(());
-        }
-        let asked = Client::connect_to(&leader.address)
-            .and_then(|mut client| client.transfer_leadership(1));
-        let waited = start.elapsed();
-        if waited > START_PATIENCE {
-            return Err(MeasureError::NotReady {
-                system: "ringlite",
-                waited,
-                words: asked.map_or_else(|error| error.to_string(), |()| "it moved on".to_owned()),
-            });
-        }
-        std::thread::sleep(START_PAUSE);
+struct Task(Database);
+
+impl Caller for Task {
+    async fn call(&mut self, operation: &[Statement]) -> Result<()> {
+        let [statement] = operation else {
+            bail!("a task sends only single statements");
+        };
+        self.0
+            .execute_async(&statement.sql, values(statement))
+            .await?;
+        Ok(())
     }
 }
 
-/// Whether its operations run on the thread that asks: reads and transactions do. Whoever writes
-/// with a single statement only waits, which tasks can do as well.
-pub(super) fn blocks(workload: Workload) -> bool {
-    workload.only_reads()
-        || matches!(
-            workload,
-            Workload::FewRows | Workload::ReadsAndWrites | Workload::NewOrder
-        )
-}
-
-/// A thread of the program, which blocks in each call.
-#[derive(Clone)]
-struct Thread {
-    database: Database,
-    level: ReadLevel,
-}
-
-impl Call for Thread {
-    fn call(&mut self, operation: Operation) -> Result<(), Failure> {
-        if let Operation::Read(key) = operation {
-            let rows = self.database.query_with(self.level, READ, [key])?;
-            return rows
-                .first()
-                .map_or_else(no_row, |row| Ok(take_value(&row)?));
-        }
-        let statements: Vec<_> = operation.into_statements().into_iter().map(said).collect();
-        if let [(has_rows, sql, parameters)] = statements.as_slice() {
-            if *has_rows {
-                let rows = self.database.query(sql, parameters.as_slice())?;
-                return (rows.first()).map_or_else(no_row, |row| Ok(take_value(&row)?));
-            }
-            self.database.execute(sql, parameters.as_slice())?;
-            return Ok(());
-        }
-        self.database.write(|tx| {
-            for (reads, sql, parameters) in &statements {
-                if *reads {
-                    tx.query_row(sql, parameters.as_slice(), take_value)?;
-                } else {
-                    tx.execute(sql, parameters.as_slice())?;
+fn run(database: &Database, operation: &[Statement]) -> Result<()> {
+    match operation {
+        [only] if only.has_rows() => take(only, &database.query(&only.sql, values(only))?),
+        [only] => Ok(database.execute(&only.sql, values(only)).map(drop)?),
+        _ => database
+            .write(|tx| {
+                for statement in operation {
+                    if statement.has_rows() {
+                        tx.query_row(&statement.sql, values(statement), |row| row.get::<Value>(0))?;
+                    } else {
+                        tx.execute(&statement.sql, values(statement))?;
+                    }
                 }
-            }
-            Ok(())
-        })?;
-        Ok(())
+                Ok(())
+            })
+            .map_err(anyhow::Error::from),
     }
 }
 
-/// Lets the others of its thread go on meanwhile.
-impl Caller for Database {
-    async fn call_async(&mut self, operation: Operation) -> Result<(), Failure> {
-        for statement in operation.into_statements() {
-            let (reads, sql, parameters) = said(statement);
-            if reads {
-                let rows = self.query_async(sql, parameters).await?;
-                rows.first()
-                    .map_or_else(no_row, |row| Ok(take_value(&row)?))?;
-            } else {
-                self.execute_async(sql, parameters).await?;
-            }
+/// Takes each value out of the rows, as the client of SQLite does.
+fn take(statement: &Statement, rows: &Rows) -> Result<()> {
+    for row in rows.iter() {
+        for column in 0..rows.columns().len() {
+            black_box(row.get::<Value>(column)?);
         }
-        Ok(())
     }
+    check_rows(slice::from_ref(statement), rows.len())
 }
 
-/// A statement with the values of its parameters, and whether it returns rows.
-fn said(statement: Statement) -> (bool, &'static str, Vec<Value>) {
-    let reads = statement.has_rows();
-    let parameters = statement.parameters.into_iter().map(Value::from);
-    (reads, statement.sql, parameters.collect())
-}
-
-/// Takes the value out of a row, as a program does that has asked for it.
-fn take_value(row: &Row<'_>) -> ringlite::Result<()> {
-    black_box(row.get::<Value>(0)?);
-    Ok(())
-}
-
-fn no_row() -> Result<(), Failure> {
-    Err(Failure {
-        kind: "answer".to_owned(),
-        words: "no row has the key".to_owned(),
-    })
+fn values(statement: &Statement) -> Vec<Value> {
+    statement.parameters.iter().map(value).collect()
 }

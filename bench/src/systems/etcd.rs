@@ -1,94 +1,67 @@
-//! etcd: three nodes, puts and ranges over gRPC, as its own clients ask.
+//! etcd with its defaults: puts and linearizable ranges over gRPC, in place of SQL.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::Result;
 use prost::Message;
 
-use crate::error::LoadError;
-use crate::load::Client;
-use crate::operation::Operation;
-use crate::systems::grpc::Grpc;
-use crate::systems::remote::Replicated;
-use crate::workload::VALUE_BYTES;
+use super::Site;
+use super::grpc::Grpc;
+use super::remote::{Client, Remote, check_rows};
+use super::site::list;
+use crate::tables::PUT;
+use crate::workload::Parameter::{Blob, Integer};
+use crate::workload::{APPEND, READ, Statement};
 
-pub(super) const PROGRAM: &str = "etcd";
-pub(super) const SETTINGS: &str = "the defaults, with --max-txn-ops 1024: the log is synced before \
-     a commit is acknowledged; puts and linearizable ranges over gRPC to the leader, connections \
-     kept open";
-
-/// Keys that one transaction of the preparation writes.
-const SEED_STEP: i64 = 250;
-
-/// The arguments of node `id`, given the client and peer addresses of all nodes.
-pub(super) fn arguments(
-    directory: &Path,
-    clients: &[String],
-    peers: &[String],
-    id: usize,
-) -> Vec<String> {
-    let members: Vec<String> = (1..)
-        .zip(peers)
-        .map(|(id, peer)| format!("n{id}=http://{peer}"))
-        .collect();
-    let data = directory.join(format!("node-{id}"));
-    let [client, peer] = [clients, peers].map(|all| format!("http://{}", all[id - 1]));
-    let words = [
-        "--name",
-        &format!("n{id}"),
-        "--data-dir",
-        &data.to_string_lossy(),
-        "--listen-client-urls",
-        &client,
-        "--advertise-client-urls",
-        &client,
-        "--listen-peer-urls",
-        &peer,
-        "--initial-advertise-peer-urls",
-        &peer,
-        "--initial-cluster",
-        &members.join(","),
-        "--initial-cluster-token",
-        "ringlite-bench",
-        "--initial-cluster-state",
-        "new",
-        "--max-txn-ops",
-        "1024",
-        "--logger",
-        "zap",
-        "--log-level",
-        "error",
-    ];
-    words.map(str::to_owned).into()
+pub(super) fn start(site: &Site<'_>) -> Result<Remote<Etcd>> {
+    let members = list(|id| format!("n{id}=http://{}", site.peers[id - 1]));
+    let nodes = site.spawn_all(|id, command| {
+        let [client, peer] =
+            [&site.clients, &site.peers].map(|all| format!("http://{}", all[id - 1]));
+        command.args(["--name", &format!("n{id}"), "--initial-cluster", &members]);
+        command.args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ]);
+        command.args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ]);
+        command
+            .args(["--log-level", "error", "--data-dir"])
+            .arg(site.data(id))
+    })?;
+    Remote::new(nodes, &site.clients)
 }
 
-/// A connection to the leader.
-pub(crate) struct Etcd {
+pub(super) struct Etcd {
     connection: Grpc,
-    /// The keys of its rows begin with this, and no other connection's do.
-    number: u64,
-    rows: u64,
+    /// The key of the last appended row. It starts at a random number, and ascends.
+    row: u64,
 }
 
 // The messages of etcd's `rpc.proto`, with the fields that are needed here.
 
 #[derive(Clone, PartialEq, Message)]
 struct Put {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    #[prost(string, tag = "1")]
+    key: String,
     #[prost(bytes = "vec", tag = "2")]
     value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Range {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
+    #[prost(string, tag = "1")]
+    key: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct RangeAnswer {
+struct RangeResponse {
     #[prost(int64, tag = "4")]
     count: i64,
 }
@@ -96,11 +69,11 @@ struct RangeAnswer {
 #[derive(Clone, PartialEq, Message)]
 struct Transaction {
     #[prost(message, repeated, tag = "2")]
-    success: Vec<Act>,
+    success: Vec<Step>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Act {
+struct Step {
     #[prost(message, optional, tag = "2")]
     put: Option<Put>,
 }
@@ -111,8 +84,6 @@ struct Status {
     header: Option<Header>,
     #[prost(uint64, tag = "4")]
     leader: u64,
-    #[prost(uint64, tag = "6")]
-    term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -122,119 +93,53 @@ struct Header {
 }
 
 impl Client for Etcd {
-    /// Only the leader itself says so: others name an id.
-    async fn to_leader_by(address: SocketAddr) -> Result<Option<Self>, LoadError> {
-        let mut client = Self::to_follower(address).await?;
-        let status = client.status().await?;
-        let leads = status
-            .header
-            .is_some_and(|header| header.member == status.leader);
-        Ok(leads.then_some(client))
-    }
-
-    async fn to_follower(address: SocketAddr) -> Result<Self, LoadError> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
+    async fn connect(address: SocketAddr) -> Result<Self> {
         Ok(Self {
             connection: Grpc::dial(address).await?,
-            number: NEXT.fetch_add(1, Ordering::Relaxed),
-            rows: 0,
+            row: fastrand::u64(..u64::MAX / 2),
         })
     }
 
-    fn leader(&self) -> SocketAddr {
-        self.connection.host()
+    async fn leads(&mut self, _: SocketAddr) -> Result<bool> {
+        let status: Status = self
+            .connection
+            .call("/etcdserverpb.Maintenance/Status", &())
+            .await?;
+        Ok(status.header.is_some_and(|it| it.member == status.leader))
     }
 
-    async fn perform(&mut self, operation: Operation) -> Result<(), LoadError> {
-        match operation {
-            Operation::Insert(row) => {
-                let key = self.next_row();
-                self.put(Put { key, value: row }).await
-            }
-            Operation::Upsert(key, value) => {
-                let key = key_name(key);
-                self.put(Put { key, value }).await
-            }
-            Operation::InsertAll(rows) | Operation::InsertMany(rows) => {
-                let rows = rows.into_iter();
-                let puts = rows.map(|value| Put {
-                    key: self.next_row(),
-                    value,
-                });
-                let puts = puts.collect();
-                self.put_all(puts).await
-            }
-            Operation::SeedKeys(first, end) => {
-                let step = usize::try_from(SEED_STEP).unwrap_or(1);
-                for first in (first..end).step_by(step) {
-                    let keys = first..end.min(first + SEED_STEP);
-                    let puts = keys.map(|key| Put {
-                        key: key_name(key),
-                        value: vec![0; VALUE_BYTES],
-                    });
-                    self.put_all(puts.collect()).await?;
+    async fn request(&mut self, statements: &[Statement]) -> Result<()> {
+        let mut puts = Vec::new();
+        for statement in statements {
+            let (key, value) = match (&*statement.sql, &statement.parameters[..]) {
+                (READ, [Integer(key)]) => {
+                    let key = format!("pair/{key}");
+                    let range = self
+                        .connection
+                        .call("/etcdserverpb.KV/Range", &Range { key })
+                        .await;
+                    let RangeResponse { count } = range?;
+                    return check_rows(statements, usize::try_from(count)?);
                 }
-                Ok(())
-            }
-            Operation::Read(key) => {
-                let range = Range { key: key_name(key) };
-                let method = "/etcdserverpb.KV/Range";
-                let found: RangeAnswer = self.connection.call(method, &range).await?;
-                if found.count == 0 {
-                    return Err(LoadError::Answer("nothing has the key".to_owned()));
+                (PUT, [Integer(key), Blob(value)]) => (format!("pair/{key}"), value.clone()),
+                (APPEND, [Blob(value)]) => {
+                    self.row += 1;
+                    (format!("item/{}", self.row), value.clone())
                 }
-                Ok(())
-            }
-            Operation::Define(_)
-            | Operation::Execute(_)
-            | Operation::SeedOrders
-            | Operation::ReadAndWrite(_)
-            | Operation::Order(_) => Err(LoadError::Unsupported),
+                // These create and fill the tables of workloads that etcd does not run.
+                _ => return Ok(()),
+            };
+            puts.push(Put { key, value });
         }
+        if let [put] = &puts[..] {
+            return self.connection.call("/etcdserverpb.KV/Put", put).await;
+        }
+        let success = puts
+            .into_iter()
+            .map(|put| Step { put: Some(put) })
+            .collect();
+        self.connection
+            .call("/etcdserverpb.KV/Txn", &Transaction { success })
+            .await
     }
-}
-
-impl Replicated for Etcd {
-    fn write_marker(number: i64) -> Operation {
-        Operation::Upsert(number, Vec::new())
-    }
-
-    /// A node serves a linearizable read only after it has applied all earlier commits.
-    async fn has_marker(address: SocketAddr, number: i64) -> Result<bool, LoadError> {
-        let mut client = Self::to_follower(address).await?;
-        client.perform(Operation::Read(number)).await.map(|()| true)
-    }
-
-    async fn term(address: SocketAddr) -> Result<u64, LoadError> {
-        Ok(Self::to_follower(address).await?.status().await?.term)
-    }
-}
-
-impl Etcd {
-    async fn status(&mut self) -> Result<Status, LoadError> {
-        let method = "/etcdserverpb.Maintenance/Status";
-        self.connection.call(method, &()).await
-    }
-
-    fn next_row(&mut self) -> Vec<u8> {
-        self.rows += 1;
-        format!("row/{}/{}", self.number, self.rows).into()
-    }
-
-    async fn put(&mut self, put: Put) -> Result<(), LoadError> {
-        self.connection.call("/etcdserverpb.KV/Put", &put).await
-    }
-
-    async fn put_all(&mut self, puts: Vec<Put>) -> Result<(), LoadError> {
-        let acts = puts.into_iter().map(|put| Act { put: Some(put) });
-        let transaction = Transaction {
-            success: acts.collect(),
-        };
-        let method = "/etcdserverpb.KV/Txn";
-        self.connection.call(method, &transaction).await
-    }
-}
-
-fn key_name(key: i64) -> Vec<u8> {
-    format!("pair/{key}").into()
 }

@@ -2,14 +2,14 @@
 
 use std::net::SocketAddr;
 
+use anyhow::{Result, bail};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use crate::error::LoadError;
-use crate::load::Client;
-use crate::operation::{Operation, Parameter, Statement};
-use crate::systems::Rqlite;
+use super::remote::{Client, check_rows};
+use super::rqlite::Rqlite;
+use crate::workload::{Parameter, Statement};
 
 /// Hrana does not name the leader, so this finds it through rqlite's API.
 pub(super) struct Hrana(Rqlite);
@@ -31,50 +31,43 @@ struct Response {
     result: Results,
 }
 
-/// A statement has rows, and a batch has errors.
+/// A statement has rows, and a batch has steps.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Results {
     rows: Vec<IgnoredAny>,
+    step_results: Vec<Option<Results>>,
     step_errors: Vec<Option<Value>>,
 }
 
 impl Client for Hrana {
-    async fn to_leader_by(address: SocketAddr) -> Result<Option<Self>, LoadError> {
-        Ok(Rqlite::to_leader_by(address).await?.map(Self))
+    async fn connect(address: SocketAddr) -> Result<Self> {
+        Rqlite::connect(address).await.map(Self)
     }
 
-    async fn to_follower(address: SocketAddr) -> Result<Self, LoadError> {
-        Rqlite::to_follower(address).await.map(Self)
+    async fn leads(&mut self, address: SocketAddr) -> Result<bool> {
+        self.0.leads(address).await
     }
 
-    fn leader(&self) -> SocketAddr {
-        self.0.leader()
-    }
-
-    async fn perform(&mut self, operation: Operation) -> Result<(), LoadError> {
-        let (request, has_rows) = match &operation.into_statements()[..] {
-            [only] => {
-                let request = json!({"type": "execute", "stmt": statement(only)});
-                (request, only.has_rows())
-            }
-            several => (transaction(several), false),
+    async fn request(&mut self, statements: &[Statement]) -> Result<()> {
+        let request = match statements {
+            [only] => json!({"type": "execute", "stmt": statement(only)}),
+            several => transaction(several),
         };
-        let body = json!({"requests": [request, {"type": "close"}]}).to_string();
-        let pipeline: Pipeline = self.0.http.post("/v2/pipeline", &body).await?;
+        let body = serde_json::to_vec(&json!({"requests": [request, {"type": "close"}]}))?;
+        let Self(Rqlite(http)) = self;
+        let pipeline: Pipeline = http.exchange("POST", "/v2/pipeline", &body).await?;
         let mut rows = 0;
         for outcome in pipeline.results {
             let results = outcome.response.map(|it| it.result).unwrap_or_default();
             let errors = results.step_errors.into_iter().chain([outcome.error]);
             if let Some(error) = errors.flatten().next() {
-                return Err(LoadError::Refused(error.to_string()));
+                bail!("{error}");
             }
-            rows += results.rows.len();
+            let steps = results.step_results.iter().flatten();
+            rows += results.rows.len() + steps.map(|step| step.rows.len()).sum::<usize>();
         }
-        if has_rows && rows == 0 {
-            return Err(LoadError::Answer("no row has the key".to_owned()));
-        }
-        Ok(())
+        check_rows(statements, rows)
     }
 }
 

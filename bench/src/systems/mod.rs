@@ -1,362 +1,241 @@
-//! The systems that are measured, and how they are started and stopped.
+//! The measured systems: what each supports, and how it is started.
 
 mod dqlite;
 mod dqlite_wire;
 mod embedded;
 mod etcd;
-mod external;
 mod grpc;
 mod hiqlite;
 mod hrana;
 mod http;
-mod linked;
+mod postgres;
 mod remote;
 mod rqlite;
-mod secured;
 mod served;
-mod server;
+mod site;
 mod sqlite;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-pub(crate) use etcd::Etcd;
-pub(crate) use external::{ExternalLoads, LOADS_PROGRAM};
-pub(crate) use linked::LinkedCluster;
-pub(crate) use remote::{Remote, Replicated};
-use ringlite_types::statistics::StageTimes;
-pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
+use anyhow::{Result, bail};
 use rustix::process::Signal;
-pub(crate) use secured::CERTIFICATES;
-pub(crate) use served::SERVE;
-pub(crate) use server::Server;
-pub(crate) use sqlite::build_file;
+use serde::{Deserialize, Serialize};
 
-use self::dqlite_wire::Connection;
-use self::hrana::Hrana;
-use crate::error::{LoadError, MeasureError};
-use crate::load::Load;
-use crate::network::Network;
-use crate::outcome::Outcome;
-use crate::process;
-use crate::workload::Workload;
+pub(crate) use self::site::{NODES, Site};
+use crate::case::{Condition, Scenario};
+use crate::generator::{Load, Outcome};
+use crate::process::{find, output_of};
+use crate::workload::{Operation, Workload};
 
-/// A system that runs.
+/// A started system. Dropping it ends its nodes.
 pub(crate) trait System {
-    /// Creates and fills the tables of `workloads`, and so many others.
-    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError>;
+    /// Runs operations one after the other.
+    fn execute(&mut self, operations: Vec<Operation>) -> Result<()>;
 
-    /// Loads it for `length`, after a warm-up.
-    fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError>;
+    /// Runs the operations that create and fill the tables.
+    fn prepare(&mut self, operations: Vec<Operation>) -> Result<()> {
+        self.execute(operations)
+    }
 
-    /// The processes of its nodes.
+    /// `distance` is added to each round trip of a client.
+    fn load(&mut self, load: Load, distance: Duration) -> Result<Outcome>;
+
+    /// The process of each node, if a node has only one.
     fn processes(&self) -> Vec<u32>;
 
-    /// The leader's process, if it is known. That of an embedded leader also generates the load.
-    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
-        Ok(None)
+    fn leader(&mut self) -> Result<Leader> {
+        bail!("the system has no server")
     }
 
-    /// The address at which the leader accepts clients.
-    fn leader_address(&mut self) -> Result<SocketAddr, MeasureError> {
-        Err(LoadError::Unsupported.into())
-    }
-
-    /// Verifies what its loads have left in the database.
-    fn check(&mut self) -> Result<(), MeasureError> {
-        Ok(())
-    }
-
-    /// Sends the leader a signal, and returns the time until a write is acknowledged again. The
-    /// system is unusable afterwards.
-    fn fail_over(&mut self, _: Signal) -> Result<Duration, MeasureError> {
-        Err(LoadError::Unsupported.into())
-    }
-
-    /// How long the stages of commits have taken since it was started; nothing from systems that
-    /// do not tell.
-    fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
-        Ok(Vec::new())
+    /// Sends the leader a signal, and returns the time until a write is acknowledged again.
+    fn fail_over(&mut self, _: Signal) -> Result<Duration> {
+        bail!("the system has no failover")
     }
 }
 
-/// A system and how many nodes of it run where.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leader {
+    pub(crate) address: SocketAddr,
+    pub(crate) process: u32,
+}
+
+/// `bench/README.md` describes each. Tables list them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// SQLite in this process, which forces each commit to the disk.
-    SqliteFull,
-    /// SQLite in this process, which may lose the last commits with the power.
-    SqliteNormal,
-    /// Ringlite in this process: alone, or as the leader of three nodes.
-    Embedded { nodes: usize },
-    /// Three nodes of Ringlite, one of them in this process, which answers reads under a lease.
-    EmbeddedLeased,
-    /// Three nodes of Ringlite. All tasks share one handle of the node in this process, which leads
-    /// or follows.
-    SharedHandle { leads: bool },
-    /// Ringlite's nodes as processes, and clients over TCP.
-    Served { nodes: usize },
-    /// Three nodes of Ringlite whose leader answers reads under a lease.
-    Leased,
-    /// Three nodes of Ringlite with TLS.
-    Secured,
-    /// Three nodes of Ringlite, whose clients speak HTTP as those of rqlite do.
-    OverHttp,
-    /// Three nodes of Ringlite, whose clients speak Hrana.
-    OverHrana,
-    /// Three nodes of Ringlite with the continuous backup, into a directory on their disk.
-    BackedUp,
-    /// Three nodes of Ringlite that capture the changes of all tables.
-    Captured,
-    /// Three nodes of dqlite.
+    RingliteTcp,
+    RingliteLease,
+    RingliteTls,
+    RingliteBackup,
+    RingliteCapture,
+    Postgres,
     Dqlite,
-    /// Three nodes of rqlite.
-    Rqlite,
-    /// Three nodes of etcd.
     Etcd,
-    /// Three nodes of hiqlite, the load in the leader's process.
+    RingliteHttp,
+    RingliteHrana,
+    Rqlite,
+    RingliteEmbedded,
+    RingliteFollower,
     Hiqlite,
-}
-
-/// Whether a system can be measured here.
-#[derive(Clone, Debug)]
-pub(crate) enum Presence {
-    /// It is there in this version, with these settings.
-    Here {
-        version: String,
-        settings: &'static str,
-    },
-    /// It is not installed: what was looked for.
-    Missing(String),
+    RingliteSingle,
+    Sqlite,
 }
 
 impl Kind {
-    /// All of them.
-    pub(crate) const ALL: [Self; 19] = [
-        Self::SqliteFull,
-        Self::SqliteNormal,
-        Self::Embedded { nodes: 1 },
-        Self::Embedded { nodes: 3 },
-        Self::EmbeddedLeased,
-        Self::SharedHandle { leads: true },
-        Self::SharedHandle { leads: false },
-        Self::Served { nodes: 1 },
-        Self::Served { nodes: 3 },
-        Self::Leased,
-        Self::Secured,
-        Self::OverHttp,
-        Self::OverHrana,
-        Self::BackedUp,
-        Self::Captured,
-        Self::Dqlite,
+    /// The other systems, in the order of the headlines.
+    pub(crate) const PEERS: [Self; 6] = [
+        Self::Postgres,
         Self::Rqlite,
-        Self::Etcd,
+        Self::Dqlite,
         Self::Hiqlite,
+        Self::Etcd,
+        Self::Sqlite,
     ];
 
-    /// What it is called in options and results.
-    pub(crate) fn system(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::SqliteFull => "sqlite-full",
-            Self::SqliteNormal => "sqlite-normal",
-            Self::Embedded { .. } | Self::Served { .. } => "ringlite",
-            Self::EmbeddedLeased | Self::Leased => "ringlite-lease",
-            Self::SharedHandle { leads: true } => "ringlite-shared",
-            Self::SharedHandle { leads: false } => "ringlite-follower",
-            Self::Secured => "ringlite-tls",
-            Self::OverHttp => "ringlite-http",
-            Self::OverHrana => "ringlite-hrana",
-            Self::BackedUp => "ringlite-backup",
-            Self::Captured => "ringlite-capture",
+            Self::RingliteTcp => "Ringlite, TCP",
+            Self::RingliteLease => "Ringlite, TCP, with a lease",
+            Self::RingliteTls => "Ringlite, TCP, with TLS",
+            Self::RingliteBackup => "Ringlite, TCP, with the backup",
+            Self::RingliteCapture => "Ringlite, TCP, with change capture",
+            Self::RingliteHttp => "Ringlite, HTTP",
+            Self::RingliteHrana => "Ringlite, Hrana",
+            Self::RingliteEmbedded => "Ringlite, embedded in the leader",
+            Self::RingliteFollower => "Ringlite, embedded in a follower",
+            Self::RingliteSingle => "Ringlite, one embedded node",
+            Self::Postgres => "PostgreSQL",
             Self::Dqlite => "dqlite",
-            Self::Rqlite => "rqlite",
             Self::Etcd => "etcd",
+            Self::Rqlite => "rqlite",
             Self::Hiqlite => "hiqlite",
+            Self::Sqlite => "SQLite",
         }
     }
 
-    /// How many nodes it has.
-    pub(crate) fn nodes(self) -> usize {
-        match self {
-            Self::SqliteFull | Self::SqliteNormal => 1,
-            Self::Embedded { nodes } | Self::Served { nodes } => nodes,
-            _ => 3,
-        }
+    pub(crate) fn is_ringlite(self) -> bool {
+        !Self::PEERS.contains(&self)
     }
 
-    /// How the load gets to it.
-    pub(crate) fn transport(self) -> &'static str {
-        match self {
-            Self::SqliteFull
-            | Self::SqliteNormal
-            | Self::Embedded { .. }
-            | Self::EmbeddedLeased
-            | Self::SharedHandle { .. }
-            | Self::Hiqlite => "embedded",
-            Self::Served { .. }
-            | Self::Leased
-            | Self::Secured
-            | Self::BackedUp
-            | Self::Captured
-            | Self::Dqlite => "tcp",
-            Self::OverHttp | Self::OverHrana | Self::Rqlite => "http",
-            Self::Etcd => "grpc",
-        }
+    pub(crate) fn is_ringlite_server(self) -> bool {
+        self.is_ringlite() && !self.is_embedded()
     }
 
-    /// Whether it is compared with, rather than the product or the limit.
-    pub(crate) fn is_peer(self) -> bool {
-        matches!(
-            self,
-            Self::Dqlite | Self::Rqlite | Self::Etcd | Self::Hiqlite
-        )
+    /// Whether its clients run in the process of a node.
+    fn is_embedded(self) -> bool {
+        use Kind::{Hiqlite, RingliteEmbedded, RingliteFollower, RingliteSingle, Sqlite};
+        [
+            RingliteEmbedded,
+            RingliteFollower,
+            RingliteSingle,
+            Hiqlite,
+            Sqlite,
+        ]
+        .contains(&self)
     }
 
-    /// Whether it is there only if it is asked for, and then in turns with three nodes of Ringlite
-    /// as they are.
-    pub(crate) fn is_variant(self) -> bool {
-        matches!(
-            self,
-            Self::Secured
-                | Self::OverHttp
-                | Self::OverHrana
-                | Self::SharedHandle { .. }
-                | Self::BackedUp
-                | Self::Captured
-        )
-    }
-
-    /// Whether it has what the workload asks for, and differs from the others there.
-    pub(crate) fn can(self, workload: Workload) -> bool {
-        match self {
-            Self::Served { .. } | Self::Dqlite if workload.is_external() => true,
-            Self::OverHttp | Self::Rqlite | Self::Etcd if workload.is_external() => {
-                workload != Workload::Tpcc
+    /// The form of Ringlite that an application would use in place of this system.
+    pub(crate) fn counterpart(self, workload: Workload) -> Self {
+        match (self, workload) {
+            // The process of an embedded node also contains the benchmark.
+            (_, Workload::Idle) => Self::RingliteTcp,
+            // In dqlite's protocol, a request with several statements cannot return rows.
+            (Self::Rqlite, _) | (Self::Postgres, Workload::Pgbench) => Self::RingliteHttp,
+            (Self::Hiqlite, Workload::KillLeader | Workload::FreezeLeader) => {
+                Self::RingliteFollower
             }
-            _ if workload.is_external() => false,
-            _ if workload.is_for_followers() => self.transport() == "http",
-            Self::SqliteFull | Self::SqliteNormal | Self::Embedded { .. } => true,
-            Self::SharedHandle { .. } => !embedded::blocks(workload),
-            Self::EmbeddedLeased => workload.only_reads(),
-            _ if workload.is_for_programs() => false,
-            Self::Etcd | Self::Hiqlite if workload == Workload::InsertReturning => false,
-            Self::Etcd => {
-                ![Workload::NewOrder, Workload::Indexed, Workload::ReadRows].contains(&workload)
+            (Self::Hiqlite, _) => Self::RingliteEmbedded,
+            (Self::Sqlite, _) => Self::RingliteSingle,
+            _ => Self::RingliteTcp,
+        }
+    }
+
+    pub(crate) fn supports(self, scenario: Scenario) -> bool {
+        use Kind::*;
+        use Workload::*;
+        let is_http = matches!(self, RingliteHttp | RingliteHrana | Rqlite);
+        let is_tcp = !is_http && !self.is_embedded() && self != Etcd;
+        let has_workload = match scenario.workload {
+            Append | Read => true,
+            AppendFollower | ReadFollower => is_http,
+            AppendReturning => !matches!(self, Etcd | Hiqlite),
+            Pgbench => is_http || self == Postgres || self.is_embedded() && self != Hiqlite,
+            PgbenchInteractive => is_tcp,
+            Tpcc => matches!(self, RingliteTcp | Dqlite),
+            YcsbA | YcsbB | YcsbC | YcsbF => {
+                matches!(self, RingliteTcp | Dqlite | RingliteHttp | Rqlite | Etcd)
             }
-            Self::Leased => workload == Workload::Read,
-            _ => true,
-        }
+            Idle => self == Hiqlite || !self.is_embedded() && self != Postgres,
+            KillLeader | FreezeLeader => {
+                !matches!(self, Postgres | RingliteEmbedded | RingliteSingle | Sqlite)
+            }
+            Indexed | IndexedDeletes | Bulk | ReadRows | Mix | NewOrder | UpdateMany => {
+                self != Etcd
+            }
+        };
+        let is_external = scenario.workload.tables().are_external();
+        has_workload
+            && match scenario.condition {
+                None => true,
+                Some(Condition::Rate(_)) => !is_external,
+                Some(Condition::DistanceUs(_)) => {
+                    !is_external
+                        && !self.is_embedded()
+                        && (self, scenario.workload) != (Dqlite, NewOrder)
+                }
+                // The certificate is for loopback.
+                Some(_) => !self.is_embedded() && self != RingliteTls,
+            }
     }
 
-    /// Whether its nodes can run on a private network.
-    pub(crate) fn can_be_delayed(self) -> bool {
-        self.nodes() == 3 && self.transport() != "embedded" && self != Self::Secured
-    }
-
-    /// The form in which its failover is measured. A program outlives only another node's leader.
-    pub(crate) fn for_failover(self) -> Self {
+    /// The binary of its nodes.
+    pub(crate) fn program(self) -> Result<PathBuf> {
         match self {
-            Self::Embedded { .. } => Self::SharedHandle { leads: false },
-            _ => self,
+            Self::Postgres => find("postgres"),
+            Self::Dqlite => find("dqlite-demo"),
+            Self::Etcd => find("etcd"),
+            Self::Rqlite => find("rqlited"),
+            Self::Hiqlite => find("ringlite-bench-hiqlite"),
+            _ => Ok(std::env::current_exe()?),
         }
     }
 
-    /// The program that a peer is.
-    fn program(self) -> Option<&'static str> {
-        match self {
-            Self::Dqlite => Some(dqlite::PROGRAM),
-            Self::Rqlite => Some(rqlite::PROGRAM),
-            Self::Etcd => Some(etcd::PROGRAM),
-            Self::Hiqlite => Some(hiqlite::PROGRAM),
-            _ => None,
-        }
+    /// The version of another system. A file `PROGRAM.version` next to its binary overrides it.
+    pub(crate) fn version(self) -> Result<String> {
+        let program = self.program()?;
+        let text = match (
+            self,
+            std::fs::read_to_string(program.with_extension("version")),
+        ) {
+            (_, Ok(text)) => text,
+            (Self::Sqlite, _) => rusqlite::version().to_owned(),
+            // Its demo does not report one.
+            (Self::Dqlite, _) => {
+                output_of(Command::new("dpkg-query").args(["-Wf", "${Version}", "libdqlite0"]))?
+            }
+            _ => output_of(Command::new(program).arg("--version"))?,
+        };
+        let line = text.lines().next().unwrap_or_default();
+        Ok(line
+            .trim_start_matches(|it: char| !it.is_ascii_digit())
+            .to_owned())
     }
 
-    /// Whether it is there, looking first in `peers` for a peer.
-    pub(crate) fn presence(self, peers: Option<&Path>) -> Presence {
-        let settings = match self {
-            Self::SqliteFull => sqlite::SETTINGS_FULL,
-            Self::SqliteNormal => sqlite::SETTINGS_NORMAL,
-            Self::Embedded { .. }
-            | Self::SharedHandle { .. }
-            | Self::Served { .. }
-            | Self::OverHttp
-            | Self::OverHrana => served::SETTINGS,
-            Self::EmbeddedLeased | Self::Leased => served::SETTINGS_LEASED,
-            Self::Secured => secured::SETTINGS,
-            Self::BackedUp => served::SETTINGS_BACKED_UP,
-            Self::Captured => served::CAPTURE,
-            Self::Dqlite => dqlite::SETTINGS,
-            Self::Rqlite => rqlite::SETTINGS,
-            Self::Etcd => etcd::SETTINGS,
-            Self::Hiqlite => hiqlite::SETTINGS,
-        };
-        let Some(program) = self.program() else {
-            let version = match self {
-                Self::SqliteFull | Self::SqliteNormal => rusqlite::version().to_owned(),
-                _ => ringlite_node::version::build().to_string(),
-            };
-            return Presence::Here { version, settings };
-        };
-        let Some(path) = process::find(program, peers) else {
-            return Presence::Missing(format!("{program} is not installed"));
-        };
-        let version = match self {
-            Self::Dqlite => dqlite::version(&path),
-            Self::Rqlite => process::first_line(&path, &["-version"]),
-            _ => process::first_line(&path, &["--version"]),
-        };
-        Presence::Here {
-            version: version.unwrap_or_else(|| "of unknown version".to_owned()),
-            settings,
-        }
-    }
-
-    /// Starts it with its data below `directory`, and waits until it serves. A `delay` applies
-    /// between its nodes.
-    pub(crate) fn start(
-        self,
-        directory: &Path,
-        peers: Option<&Path>,
-        delay: Option<Duration>,
-    ) -> Result<Box<dyn System>, MeasureError> {
-        let program = || -> PathBuf {
-            let name = self.program().unwrap_or_default();
-            process::find(name, peers).unwrap_or_else(|| name.into())
-        };
-        let nodes = self.nodes();
-        let network = delay.map(|_| Network::new(nodes, delay)).transpose()?;
+    /// Starts it, and waits until it serves clients.
+    pub(crate) fn start(self, site: &Site<'_>) -> Result<Box<dyn System>> {
         Ok(match self {
-            Self::SqliteFull => Box::new(sqlite::Sqlite::new(directory, "FULL")),
-            Self::SqliteNormal => Box::new(sqlite::Sqlite::new(directory, "NORMAL")),
-            Self::Embedded { .. } | Self::EmbeddedLeased | Self::SharedHandle { .. } => {
-                Box::new(embedded::Embedded::start(directory, self)?)
+            Self::RingliteEmbedded | Self::RingliteFollower | Self::RingliteSingle => {
+                Box::new(embedded::start(self, site)?)
             }
-            Self::Served { .. } => {
-                Box::new(served::start::<Connection>(directory, nodes, &[], network)?)
-            }
-            Self::Leased => {
-                let options = [served::LEASE];
-                Box::new(served::start::<Connection>(
-                    directory, nodes, &options, network,
-                )?)
-            }
-            Self::Secured => Box::new(secured::start(directory)?),
-            Self::OverHttp => Box::new(served::start::<Rqlite>(directory, nodes, &[], network)?),
-            Self::OverHrana => Box::new(served::start::<Hrana>(directory, nodes, &[], network)?),
-            Self::BackedUp => Box::new(served::start_backed_up(directory, network)?),
-            Self::Captured => Box::new(served::start_captured(directory, network)?),
-            Self::Dqlite => Box::new(dqlite::start(program(), directory, network)?),
-            Self::Rqlite => {
-                let server = Server::Rqlite(program());
-                Box::new(Remote::<Rqlite>::start(&server, directory, nodes, network)?)
-            }
-            Self::Etcd => {
-                let server = Server::Etcd(program());
-                Box::new(Remote::<Etcd>::start(&server, directory, nodes, network)?)
-            }
-            Self::Hiqlite => Box::new(hiqlite::Hiqlite::start(&program(), directory)?),
+            Self::Postgres => Box::new(postgres::start(site)?),
+            Self::Dqlite => Box::new(dqlite::start(site)?),
+            Self::Etcd => Box::new(etcd::start(site)?),
+            Self::Rqlite => Box::new(rqlite::start(site)?),
+            Self::Hiqlite => Box::new(hiqlite::start(site)?),
+            Self::Sqlite => Box::new(sqlite::start(site)),
+            _ => served::start(self, site)?,
         })
     }
 }

@@ -1,246 +1,232 @@
-//! A cluster whose nodes are processes and whose clients come over the network. Every benchmark
-//! starts its servers through this.
+//! A cluster of servers, and its clients. One thread drives all connections with epoll, as the
+//! clients of most languages do.
 
+use std::cell::OnceCell;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::slice;
 use std::time::{Duration, Instant};
 
-use ringlite::ClientOptions;
-use ringlite_types::statistics::StageTimes;
+use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
-use smol::Timer;
+use smol::net::TcpStream;
+use smol::{LocalExecutor, Timer, block_on, future};
 
-use crate::error::{LoadError, MeasureError};
-use crate::load::{self, Client, Load};
-use crate::network::Network;
-use crate::operation::Operation;
-use crate::outcome::Outcome;
-use crate::process::Process;
-use crate::systems::{Server, System};
-use crate::workload::Workload;
+use super::{Leader, System};
+use crate::generator::{Busy, Caller, Load, Outcome};
+use crate::process::{Process, retry};
+use crate::workload::{Operation, Statement, Workload};
 
-/// The ports of each node on a private network.
-const CLIENT_PORT: u16 = 4001;
-const PEER_PORT: u16 = 4002;
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
-const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// They make sure that all nodes are connected.
+pub(super) const WRITES_BEFORE_FAILOVER: usize = 100;
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node may keep a request that it cannot serve yet.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A client that can inspect individual nodes.
-pub(crate) trait Replicated: Client {
-    /// Writes a marker. A node that has applied it has applied all earlier commits.
-    fn write_marker(number: i64) -> Operation;
+/// A connection in one protocol.
+pub(super) trait Client: Sized {
+    /// Statements that run after the tables are filled.
+    const AFTER_FILLING: &[&str] = &[];
+    /// Whether a node is one process, whose counters then cover all its work.
+    const IS_ONE_PROCESS: bool = true;
 
-    /// Whether the node at `address` has applied the marker.
-    async fn has_marker(address: SocketAddr, number: i64) -> Result<bool, LoadError>;
+    async fn connect(address: SocketAddr) -> Result<Self>;
 
-    /// The Raft term of the node at `address`.
-    async fn term(address: SocketAddr) -> Result<u64, LoadError>;
+    /// Whether the node at `address`, to which this is connected, is the leader.
+    async fn leads(&mut self, address: SocketAddr) -> Result<bool>;
+
+    /// Sends statements in one request. They are atomic, or part of the open transaction.
+    async fn request(&mut self, statements: &[Statement]) -> Result<()>;
 }
 
-/// The nodes, which end when it is dropped.
-pub(crate) struct Remote<C> {
+pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+pub(super) struct Remote<C> {
     nodes: Vec<Process>,
-    /// `None` on loopback.
-    network: Option<Network>,
-    program: PathBuf,
-    directory: PathBuf,
-    arguments: Vec<Vec<String>>,
     addresses: Vec<SocketAddr>,
-    /// The number of the latest marker.
-    marker: i64,
-    /// A PRAGMA for the connection that fills the tables.
-    pub(super) fill_setting: Option<&'static str>,
     client: PhantomData<C>,
 }
 
 impl<C: Client> Remote<C> {
-    /// Starts `count` nodes with their data and logs in `directory`, and waits until one leads.
-    pub(crate) fn start(
-        server: &Server,
-        directory: &Path,
-        count: usize,
-        network: Option<Network>,
-    ) -> Result<Self, MeasureError> {
-        let private = |port| (1..=count).map(move |id| format!("{}:{port}", Network::address(id)));
-        let addresses = match network {
-            Some(_) => vec![private(CLIENT_PORT).collect(), private(PEER_PORT).collect()],
-            None => free_addresses(2, count)?,
-        };
-        let (clients, peers) = (&addresses[0], &addresses[1]);
+    /// Waits for a leader.
+    pub(super) fn new(nodes: Vec<Process>, addresses: &[SocketAddr]) -> Result<Self> {
         let mut remote = Self {
-            nodes: Vec::new(),
-            network,
-            program: server.program().to_owned(),
-            directory: directory.to_owned(),
-            arguments: (1..=count)
-                .map(|id| server.arguments(directory, clients, peers, id))
-                .collect(),
-            addresses: clients.iter().flat_map(|address| address.parse()).collect(),
-            marker: 0,
-            fill_setting: None,
+            nodes,
+            addresses: addresses.to_vec(),
             client: PhantomData,
         };
-        for index in 0..count {
-            remote.nodes.push(remote.start_node(index)?);
-        }
-        remote.leader()?;
+        remote.leader_index()?;
         Ok(remote)
     }
 
-    /// Replaces the process of a node that has ended.
-    pub(crate) fn restart(&mut self, index: usize) -> Result<(), MeasureError> {
-        self.nodes[index] = self.start_node(index)?;
-        Ok(())
-    }
-
-    fn start_node(&self, index: usize) -> Result<Process, MeasureError> {
-        let (id, arguments) = (index + 1, &self.arguments[index]);
-        let log = self.directory.join(format!("node-{id}.log"));
-        let start = || {
-            Process::start(&self.program, arguments, &log, false).map_err(MeasureError::Processes)
-        };
-        match &self.network {
-            Some(network) => network.at_node(id, start),
-            None => start(),
-        }
-    }
-
-    /// Limits the links of a cluster on a private network, and makes this thread reach it.
-    pub(crate) fn limit_links(&mut self, mbit: u32) -> Result<(), MeasureError> {
-        (self.network.as_mut()).map_or(Ok(()), |network| network.limit(mbit))
-    }
-
-    /// Waits for a leader, and returns its process.
-    pub(crate) fn leader(&mut self) -> Result<&mut Process, MeasureError> {
-        let index = self.leader_index()?;
-        Ok(&mut self.nodes[index])
-    }
-
-    /// Waits for a leader, and returns its position among the nodes.
-    pub(crate) fn leader_index(&mut self) -> Result<usize, MeasureError> {
-        let found = load::wait_for_leader::<C>(&self.addresses);
-        let leader = found.map_err(|error| self.blamed(error))?;
-        let position = self.addresses().position(|address| address == leader);
-        let unknown = || LoadError::Answer(format!("the leader {leader} is not one of the nodes"));
-        Ok(position.ok_or_else(unknown)?)
-    }
-
-    /// The nodes' processes, in the order of their addresses.
-    pub(crate) fn nodes(&mut self) -> &mut [Process] {
-        &mut self.nodes
-    }
-
-    /// Executes operations in order, with retries.
-    pub(crate) fn execute(&mut self, operations: Vec<Operation>) -> Result<(), MeasureError> {
-        load::prepare::<C>(&self.addresses, operations).map_err(|error| self.blamed(error))
-    }
-
-    /// Where its nodes are.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
-        self.addresses.iter().copied()
-    }
-
-    /// The death of a node explains any other error.
-    pub(crate) fn blamed(&mut self, error: MeasureError) -> MeasureError {
-        let died = (1..).zip(&mut self.nodes).find_map(|(id, node)| {
-            let words = node.last_words_if_ended()?;
-            Some(MeasureError::Died { id, words })
-        });
-        died.unwrap_or(error)
+    fn leader_index(&mut self) -> Result<usize> {
+        let Self {
+            nodes, addresses, ..
+        } = self;
+        // The end of a node is final, so it leaves the loop as an inner error.
+        retry(|| match nodes.iter_mut().try_for_each(Process::check) {
+            Ok(()) => block_on(find_leader::<C>(addresses)).map(|(index, _)| Ok(index)),
+            Err(error) => Ok(Err(error)),
+        })?
     }
 }
 
-impl<C: Replicated> Remote<C> {
-    /// Waits until every node has applied all commits.
-    pub(crate) fn wait_for_followers(&mut self) -> Result<(), MeasureError> {
-        self.marker += 1;
-        self.execute(vec![C::write_marker(self.marker)])?;
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        for address in self.addresses.clone() {
-            loop {
-                let timeout = async {
-                    Timer::at(deadline).await;
-                    Ok(false)
-                };
-                let found = futures_lite::future::or(C::has_marker(address, self.marker), timeout);
-                let words = match smol::block_on(found) {
-                    Ok(true) => break,
-                    Ok(false) => "it has not applied the latest commit".to_owned(),
-                    // A node that is starting rejects requests.
-                    Err(error) => error.to_string(),
-                };
-                let error = self.blamed(MeasureError::NotReady {
-                    system: "a follower",
-                    waited: CATCH_UP_TIMEOUT,
-                    words,
-                });
-                if matches!(error, MeasureError::Died { .. }) || Instant::now() >= deadline {
-                    return Err(error);
-                }
-                std::thread::sleep(CATCH_UP_POLL_INTERVAL);
-            }
+/// The leader's position among `addresses`, and a connection to it.
+async fn find_leader<C: Client>(addresses: &[SocketAddr]) -> Result<(usize, C)> {
+    let mut failure = anyhow::anyhow!("no node is the leader");
+    for (index, &address) in addresses.iter().enumerate() {
+        let attempt = async {
+            let mut client = C::connect(address).await?;
+            anyhow::Ok(client.leads(address).await?.then_some(client))
+        };
+        match attempt.await {
+            Ok(Some(client)) => return Ok((index, client)),
+            Ok(None) => {}
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// A client of a load.
+struct Session<'a, C> {
+    /// `None` after a failure, which may have left a transaction open.
+    client: Option<C>,
+    addresses: &'a [SocketAddr],
+    distance: Duration,
+    /// Whether each statement is a request of its own.
+    is_interactive: bool,
+}
+
+impl<C: Client> Caller for Session<'_, C> {
+    async fn call(&mut self, operation: &[Statement]) -> Result<()> {
+        let result = self.send(operation).await;
+        if result.as_ref().is_err_and(|error| !error.is::<Busy>()) {
+            self.client = None;
+        }
+        result
+    }
+}
+
+impl<C: Client> Session<'_, C> {
+    async fn send(&mut self, operation: &[Statement]) -> Result<()> {
+        if !self.is_interactive {
+            return self.request(operation).await;
+        }
+        let [begin, commit] = begin_and_commit();
+        for statement in [&begin].into_iter().chain(operation).chain([&commit]) {
+            self.request(slice::from_ref(statement)).await?;
         }
         Ok(())
+    }
+
+    async fn request(&mut self, statements: &[Statement]) -> Result<()> {
+        if !self.distance.is_zero() {
+            Timer::after(self.distance).await;
+        }
+        let client = match &mut self.client {
+            Some(client) => client,
+            empty => empty.insert(find_leader(self.addresses).await?.1),
+        };
+        client.request(statements).await
     }
 }
 
 impl<C: Client> System for Remote<C> {
-    fn prepare(&mut self, workloads: &[Workload], tables: usize) -> Result<(), MeasureError> {
-        let setting = self.fill_setting.map(Operation::Define).into_iter();
-        self.execute(
-            setting
-                .chain(Operation::other_tables(tables).chain(Operation::preparation(workloads)))
-                .collect(),
-        )
-    }
-
-    fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
-        load::run::<C>(&self.addresses, load, length).map_err(|error| self.blamed(error))
-    }
-
-    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
-        Ok(Some(self.leader()?.id()))
-    }
-
-    fn leader_address(&mut self) -> Result<SocketAddr, MeasureError> {
-        let index = self.leader_index()?;
-        Ok(self.addresses[index])
-    }
-
-    fn fail_over(&mut self, signal: Signal) -> Result<Duration, MeasureError> {
-        let Self {
-            nodes, addresses, ..
-        } = self;
-        load::fail_over::<C>(addresses, |leader| {
-            let mut all = nodes.iter_mut().zip(&*addresses);
-            all.try_for_each(|(node, address)| {
-                if *address == leader {
-                    node.signal(signal)
-                } else {
-                    Ok(())
-                }
-            })
+    fn execute(&mut self, operations: Vec<Operation>) -> Result<()> {
+        if operations.is_empty() {
+            return Ok(());
+        }
+        let leader = self.leader()?.address;
+        block_on(async {
+            let mut client = C::connect(leader).await?;
+            for operation in operations {
+                client.request(&operation).await?;
+            }
+            Ok(())
         })
     }
 
-    fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
-        let addresses = Vec::from_iter(self.addresses().map(|address| address.to_string()));
-        let mut leader = ringlite::Client::connect(&addresses, ClientOptions::default())?;
-        Ok(leader.node_status()?.first.stages.unwrap_or_default())
+    fn prepare(&mut self, mut operations: Vec<Operation>) -> Result<()> {
+        let after = C::AFTER_FILLING.iter();
+        operations.extend(after.map(|&sql| vec![Statement::write(sql, Vec::new())]));
+        self.execute(operations)
+    }
+
+    fn load(&mut self, load: Load, distance: Duration) -> Result<Outcome> {
+        let leader = self.leader()?.address;
+        let targets = self.addresses.iter().copied();
+        let targets = targets.filter(|node| (*node != leader) == load.workload.is_for_followers());
+        let mut clients = Vec::new();
+        for (number, address) in (0..load.clients).zip(targets.cycle()) {
+            let session = Session {
+                client: Some(block_on(C::connect(address))?),
+                addresses: &self.addresses,
+                distance,
+                is_interactive: load.workload == Workload::PgbenchInteractive,
+            };
+            clients.push((number, session));
+        }
+        Ok(load.in_tasks(clients, Instant::now()))
     }
 
     fn processes(&self) -> Vec<u32> {
-        self.nodes.iter().map(Process::id).collect()
+        let nodes = self.nodes.iter().filter(|_| C::IS_ONE_PROCESS);
+        nodes.map(|node| node.child.id()).collect()
+    }
+
+    fn leader(&mut self) -> Result<Leader> {
+        let index = self.leader_index()?;
+        Ok(Leader {
+            address: self.addresses[index],
+            process: self.nodes[index].child.id(),
+        })
+    }
+
+    /// Attempts overlap, so that one that waits for the frozen node delays no other.
+    fn fail_over(&mut self, signal: Signal) -> Result<Duration> {
+        let append = Workload::Append.operation(&mut fastrand::Rng::new());
+        self.execute(vec![append.clone(); WRITES_BEFORE_FAILOVER])?;
+        let leader = self.leader_index()?;
+        let mut others = self.addresses.clone();
+        others.remove(leader);
+        self.nodes[leader].signal(signal)?;
+        let (stopped, first) = (Instant::now(), OnceCell::new());
+        let attempt = async |address| {
+            if let Ok((_, mut client)) = find_leader::<C>(&[address]).await
+                && client.request(&append).await.is_ok()
+            {
+                first.get_or_init(|| stopped.elapsed());
+            }
+        };
+        let executor = LocalExecutor::new();
+        block_on(executor.run(async {
+            while first.get().is_none() && stopped.elapsed() < FAILOVER_TIMEOUT {
+                for &address in &others {
+                    let timeout = async { _ = Timer::after(ATTEMPT_TIMEOUT).await };
+                    executor
+                        .spawn(future::or(attempt(address), timeout))
+                        .detach();
+                }
+                Timer::after((stopped.elapsed() / 50).max(Duration::from_millis(1))).await;
+            }
+        }));
+        first.get().copied().context("no node has accepted a write")
     }
 }
 
-/// `count` times `per_node` addresses of the loopback interface that nobody uses.
-pub(crate) fn free_addresses(
-    count: usize,
-    per_node: usize,
-) -> Result<Vec<Vec<String>>, MeasureError> {
-    let all = ringlite_node::local_cluster::free_addresses(count * per_node);
-    let all = all.map_err(MeasureError::Processes)?;
-    Ok(all.chunks(per_node).map(<[String]>::to_vec).collect())
+/// Fails if a statement must return a row, and none has come.
+pub(super) fn check_rows(statements: &[Statement], rows: usize) -> Result<()> {
+    if rows == 0 && statements.iter().any(Statement::has_rows) {
+        bail!("a query has returned no row");
+    }
+    Ok(())
+}
+
+pub(super) fn begin_and_commit() -> [Statement; 2] {
+    ["BEGIN IMMEDIATE", "COMMIT"].map(|sql| Statement::write(sql, Vec::new()))
 }

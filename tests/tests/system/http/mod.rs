@@ -435,6 +435,7 @@ fn each_metric_is_explained() {
     }
     let manual = read("reference/metrics.md");
     let (_, problems) = manual.split_once("is a problem if").unwrap();
+    let (problems, _) = problems.split_once("\n\n").unwrap();
     for name in named(problems) {
         assert!(alerts.contains(&name), "{name} has no alert");
     }

@@ -5,6 +5,9 @@
 //! messages. The node therefore starts a *branch* before it adds its first member: it replaces the
 //! high 64 bits of the cluster id with a random number. The low 64 bits stay, because backups,
 //! positions and change cursors contain them.
+//!
+//! A node that has had a link to a member keeps its id, so that a removed member can still learn of
+//! its removal.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -10,11 +10,11 @@
 //! | what is committed is durable on a majority | promise 1 | `durable_quorum` |
 //! | terms never fall, nor does a commit index within one life | paper, figure 2 | `monotone` |
 //! | an acknowledgement of entries speaks of what is durable | promise 1 | `acknowledged_entries` |
-//! | a log is cut where all have it, or before its window | `checkpoints.md` | `kept_log` |
+//! | a log is cut where all have it, or before its window | `internals/storage.md` | `kept_log` |
 //! | a damaged node keeps what it promised with its whole log | promise 5 | `kept_promises` |
-//! | who holds an entry can read all before it | `internals/members.md` | `format_level` |
+//! | who holds an entry can read all before it | `internals/membership.md` | `format_level` |
 //! | equal applied index: equal bytes | promise 4 | `identical_databases` |
-//! | a database has the digest that the log says | `content-digests.md` | `logged_digests` |
+//! | a database has the digest that the log says | `internals/corruption.md` | `logged_digests` |
 //! | what was acknowledged to a client stays | promise 1 | `acknowledged_writes` |
 //! | what was refused, or never sent, is never seen | promise 2 | `no_phantom` |
 //! | aborted writes are never seen, and others once | promise 2 | `atomic_transactions` |

@@ -3,7 +3,10 @@
 //! The committed log is the authority. A file is checked against it once everything up to its
 //! `target` has been applied, and again when the log sets a digest or a repair has ended. A right
 //! file stays right, because only the log's pages are written to it. See
-//! `docs/internals/content-digests.md`.
+//! `docs/internals/corruption.md`.
+//!
+//! If the log has a digest, a wrong file supplies its intact pages for another member's repair only
+//! while all its checksums match that digest.
 
 use std::collections::VecDeque;
 

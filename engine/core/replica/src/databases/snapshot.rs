@@ -13,7 +13,10 @@
 //!
 //! **Omitted files.** A snapshot omits the leader's wrong files, or all files if the member has no
 //! space for a second copy. The member keeps its own, marks them as incomplete, and repairs those
-//! that fail their [check](super::content). See `docs/internals/snapshots.md`.
+//! that fail their [check](super::content). See `docs/internals/replication.md`.
+//!
+//! The target of a file that the leader has repaired is at least the index of that repair, whose
+//! pages may still be in the WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //! verifies a checksum before Raft sees the entry. So nothing here is needed for safety except
 //! that checksum: after any failure the leader sends entries as they are logged, which the code
 //! calls *whole pages*, although they may have patches.
-//! `docs/internals/deltas.md` has the design.
+//! `docs/internals/patches.md` has the design.
 
 mod message;
 mod receiving;

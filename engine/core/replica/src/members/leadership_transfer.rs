@@ -3,6 +3,9 @@
 //! New requests are held back until those in flight are committed and have their replies. Only then
 //! is the successor asked to take over, so no outcome is unknown. The held requests get "not
 //! leader" as soon as the new leader is known.
+//!
+//! If the transfer fails and the node stops anyway, each client gets an unknown outcome or "not
+//! leader". If its connection were only closed, Go's `database/sql` would run the statement again.
 
 use ringlite_raft::{LogIndex, NodeId, Role, TransferError, Unfit};
 use ringlite_types::{BusyReason, Error, RequestId};

@@ -33,16 +33,15 @@ jobs:
               first=$((GITHUB_RUN_NUMBER * 1000))
               cargo run -p ringlite-tests --bin soak -- \
                 --seeds "$first..$((first + 1000))" --time 2h --jobs 2
-          - name: rolling upgrades
+          - name: upgrades
             run: |
               source tests/prerequisites.sh
               install_packages
+              program=$(tests/released)
+              cargo run -p ringlite-tests --bin upgrade -- --released "$program"
               for release in ee7340a 1d1f9ef 19d996e 41da8851; do
-                git worktree add "/tmp/$release" "$release"
-                (cd "/tmp/$release" && cargo build -p ringlite)
-                cargo run -p ringlite-tests --bin upgrade -- \
-                  --released "/tmp/$release/target/debug/ringlite"
-                git worktree remove --force "/tmp/$release"
+                program=$(tests/released "$release")
+                cargo run -p ringlite-tests --bin upgrade -- --whole-cluster --released "$program"
               done
           - name: ARM and POWER
             run: PLATFORMS='ppc64le aarch64 armv7' tests/architectures/run

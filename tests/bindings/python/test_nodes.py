@@ -58,7 +58,7 @@ def test_settings_take_effect(tmp_path: Path) -> None:
     with ringlite.Node(
         tmp_path, listen="127.0.0.1:0", id=7, shards=2, statement_timeout=limit
     ) as node:
-        with pytest.raises(ringlite.OperationalError, match="--statement-time"):
+        with pytest.raises(ringlite.OperationalError, match="--statement-timeout"):
             node.connect().execute(ENDLESS)
         status = node.status()
         assert (status["id"], status["role"], len(status["shards"])) == (7, "leader", 2)

@@ -337,7 +337,7 @@ fn a_statement_is_stopped_at_the_limit_and_a_killed_leader_leaves_nothing() {
     for sql in [ENDLESS, ENDLESS_WRITE] {
         let begun = Instant::now();
         let error = client.query(sql, &[]).unwrap_err();
-        assert!(error.to_string().contains("--statement-time"), "{error}");
+        assert!(error.to_string().contains("--statement-timeout"), "{error}");
         let took = begun.elapsed();
         assert!(took > Duration::from_millis(600) && took < SOON, "{took:?}");
     }

@@ -242,7 +242,7 @@ fn arguments_that_cannot_be_read_are_told_with_a_hint() {
         (&["d", "--nonsense"], "--nonsense"),
         (&["d", "--wal-size", "64"], "from 16.0 KiB to 64.0 GiB"),
         (&["d", "--wal-size", "64kilo"], "--wal-size"),
-        (&["d", "--statement-timeout", "30"], "--statement-time"),
+        (&["d", "--statement-timeout", "30"], "--statement-timeout"),
         (&["d", "--spin", "11ms"], "at most 10ms"),
     ] {
         let finished = serve(arguments);

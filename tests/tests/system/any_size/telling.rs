@@ -87,14 +87,14 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
     worker.execute(&fill("t", 5), &[]).unwrap();
     let in_vain = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)
                    INSERT INTO t SELECT 1 FROM n WHERE (SELECT max(hex(data) = i) FROM t)";
-    assert!(refusal(worker.execute(in_vain, &[])).contains("--statement-time"));
+    assert!(refusal(worker.execute(in_vain, &[])).contains("--statement-timeout"));
 
     // Nor is it to write them.
     let mut small = open(&nodes, "small");
     let again = "PRAGMA cache_size = 2;
                  WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)
                  REPLACE INTO t (rowid, data) SELECT i % 2, randomblob(40000) FROM n";
-    assert!(refusal(small.execute(again, &[])).contains("--statement-time"));
+    assert!(refusal(small.execute(again, &[])).contains("--statement-timeout"));
 }
 
 #[test]

@@ -340,6 +340,6 @@ mod tests {
         let Outcome::Failed(error) = execute(&mut sql, "SELECT * FROM v13") else {
             panic!("it was not stopped");
         };
-        assert!(error.to_string().contains("--statement-time"), "{error}");
+        assert!(error.to_string().contains("--statement-timeout"), "{error}");
     }
 }

@@ -51,7 +51,6 @@ fn members_are_in_order_and_found_by_id() {
     assert_eq!(three.voters().collect::<Vec<_>>(), [NodeId(1)]);
 }
 
-/// Otherwise the first released version could not read a log that this version wrote at level 0.
 #[test]
 fn level_0_uses_the_first_encoding_and_a_change_keeps_the_level() {
     assert_eq!(three().encode()[..8], [1, 0, 3, 0, 0, 0, 0, 0]);

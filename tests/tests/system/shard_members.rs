@@ -47,7 +47,7 @@ fn a_node_cannot_join_unless_it_allows_the_databases_of_every_shard() {
             nodes.leader().open(&name).map_err(|it| it.to_string())
         });
     }
-    // What version 0.3.0 sends with 256 file descriptors: 16 databases for each shard.
+    // This node allows 16 databases in each of the two shards.
     let join = Request::Join {
         id: 0,
         incarnation: 1,

@@ -1,7 +1,5 @@
 //! Three nodes in this process, with the database `app` and its table `t(x)`.
 
-#![allow(dead_code, reason = "each test program uses its own part")]
-
 use std::time::{Duration, Instant};
 
 use ringlite::{Node, NodeBuilder, ReadLevel};

@@ -12,6 +12,9 @@ const SOURCE: &str = r#"
 #include "sqlite3ext.h"
 SQLITE_EXTENSION_INIT1
 static void run_sql(sqlite3_context *context, int count, sqlite3_value **values) {
+    /* With a large frame, a recursion reaches the depth limit in fewer levels. */
+    volatile char padding[4096];
+    padding[0] = 0;
     const char *sql = (const char *)sqlite3_value_text(values[0]);
     int code = sqlite3_exec(sqlite3_context_db_handle(context), sql, 0, 0, 0);
     if (code) sqlite3_result_error_code(context, code);

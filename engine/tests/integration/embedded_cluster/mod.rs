@@ -97,3 +97,27 @@ impl Cluster {
             .collect()
     }
 }
+
+/// Stops the nodes in the order of their ids. A leader that has not yet noticed the end of an
+/// earlier node would transfer its leadership to that one, and wait for two election timeouts.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in std::mem::take(&mut self.nodes).into_iter().flatten() {
+            // A test may have taken an earlier node, and keep it running.
+            let deadline = Instant::now() + Duration::from_millis(500);
+            while counts_on_an_earlier_node(&node) && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        }
+    }
+}
+
+/// Whether a node leads, and has acknowledgements of a node with a lower id. It forgets them when
+/// their connection ends.
+fn counts_on_an_earlier_node(node: &Node) -> bool {
+    node.status().is_some_and(|status| {
+        let members = status.members.iter();
+        let mut earlier = members.filter(|it| it.member.id.0 < status.id.0);
+        earlier.any(|it| it.matched.is_some_and(|index| index.0 > 0))
+    })
+}

@@ -562,6 +562,8 @@ fn passwords_open_the_door_and_wrong_ones_are_slowed_down() {
     let data = guarded.nodes.nodes[0].data.clone();
     guarded.nodes.stop(0);
     let mut command = Command::new(PROGRAM);
+    // It works offline, so the operator's client certificate does not matter.
+    command.env("RINGLITE_CREDENTIALS", "/unreadable.pem");
     let regain = command.args(["user", "reset-admin"]).arg(data);
     let regained = process::run(
         regain.args(["carol", "--token"]),

@@ -143,6 +143,19 @@ fn without_urls(mut error: clap::Error) -> clap::Error {
     error
 }
 
+impl Command {
+    /// Whether it connects to a cluster. The others ignore the TLS options, whose files may not
+    /// exist yet, or may belong to another user than the one who owns the data directory.
+    fn connects(&self) -> bool {
+        match self {
+            Self::User(args) => args.connects(),
+            Self::Shell(_) | Self::Import(_) | Self::Watch(_) | Self::Cluster(_) => true,
+            Self::Backup(_) | Self::Restore(_) | Self::Archive(_) => true,
+            _ => false,
+        }
+    }
+}
+
 fn run(arguments: Arguments) -> Result<(), FatalError> {
     if let Command::Serve(args) = &arguments.command {
         // Its logging and TLS may come from a configuration file.
@@ -150,13 +163,11 @@ fn run(arguments: Arguments) -> Result<(), FatalError> {
     }
     logging::init(&NodeSettings::new(Path::new("")));
     reject_unknown_variables(std::env::vars_os())?;
-    // These run before the files exist that the TLS options name.
-    match &arguments.command {
-        Command::Certificates(args) => return certificates::run(args),
-        Command::Init(args) => return init::run(args),
-        _ => {}
-    }
-    let files = arguments.tls.files()?;
+    let files = if arguments.command.connects() {
+        arguments.tls.files()?
+    } else {
+        None
+    };
     files.iter().try_for_each(tls::protect_clients)?;
     match arguments.command {
         Command::Shell(args) => shell::run(&args).map_err(Into::into),
@@ -170,7 +181,9 @@ fn run(arguments: Arguments) -> Result<(), FatalError> {
         Command::Recover(args) => recover::run(&args),
         Command::ExtractDqlite(args) => extract_dqlite::run(&args),
         Command::User(args) => user::run(args),
-        Command::Serve(_) | Command::Init(_) | Command::Certificates(_) => Ok(()),
+        Command::Init(args) => init::run(&args),
+        Command::Certificates(args) => certificates::run(&args),
+        Command::Serve(_) => Ok(()),
         Command::Check(args) => check::run(&args),
         Command::Demo(args) => demo::run(args).map_err(Into::into),
         Command::Completions(args) => generated::print_completions(&args).map_err(Into::into),

@@ -180,6 +180,12 @@ struct NewRights {
     on: Option<String>,
 }
 
+impl UserArgs {
+    pub(crate) fn connects(&self) -> bool {
+        !matches!(self.command, UserCommand::ResetAdmin { .. })
+    }
+}
+
 pub(crate) fn run(args: UserArgs) -> Result<(), FatalError> {
     match args.command {
         UserCommand::Add {

@@ -79,7 +79,7 @@ jobs:
           done
       - name: Build the package of the previous release
         run: |
-          git worktree add ../released 41da8851
+          git worktree add ../released c81bc99a
           cd ../released
           cargo build -p ringlite
           engine/packages/deb.sh target/debug/ringlite .

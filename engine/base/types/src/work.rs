@@ -268,6 +268,8 @@ pub struct Batch {
     pub merged_at: Box<[usize]>,
     /// Whether a query whose rows are discarded still returns its columns.
     pub keeps_columns: bool,
+    /// A statement that only reads stops after this many rows.
+    pub rows_max: Option<u32>,
     /// Counts the memory of their rows and error messages.
     pub meter: Option<Arc<dyn MemoryMeter>>,
     /// Their progress.
@@ -291,6 +293,7 @@ impl Batch {
             is_standalone: false,
             merged_at: Box::default(),
             keeps_columns: false,
+            rows_max: None,
             meter: None,
             progress: BatchProgress::default(),
         }

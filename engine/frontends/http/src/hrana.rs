@@ -233,7 +233,8 @@ impl Call<'_> {
         let Some(stateless) = &self.stateless else {
             return Box::pin(self.attempt_in_stream()).await;
         };
-        let (context, (batch, results)) = (self.context, stateless.batch(self.parsed.bytes));
+        let (context, (mut batch, results)) = (self.context, stateless.batch(self.parsed.bytes));
+        batch.rows_max = context.parameters.rows_max();
         let (owner, level) = ((context.account, self.database), BatchLevel::Linearizable);
         let run = (self.http.batches).run(owner, &batch, level, tag, &context.has_created);
         let report = |error: &Error| context.report_denial(self.http, error);

@@ -34,6 +34,9 @@ impl Parameters {
                 return Err(format!("{name} is not a valid integer"));
             }
         }
+        if parameters.has("max_rows") && parameters.rows_max().is_none() {
+            return Err(format!("max_rows is not an integer from 0 to {}", u32::MAX));
+        }
         if let Some(Err(error)) = parameters.get("after").map(str::parse::<Position>) {
             return Err(format!("after: {error}"));
         }
@@ -60,6 +63,11 @@ impl Parameters {
     pub(super) fn time_max(&self) -> Option<Nanoseconds> {
         let time = self.get("db_timeout").and_then(duration)?;
         u64::try_from(time.as_nanos()).ok().filter(|time| *time > 0)
+    }
+
+    /// The limit for the rows of each query of a Hrana request, from `max_rows`.
+    pub(super) fn rows_max(&self) -> Option<u32> {
+        self.get("max_rows")?.parse().ok()
     }
 
     /// The request timeout. JDBC sends a negative duration for "not set".
@@ -177,6 +185,7 @@ mod tests {
         for wrong in [
             "timeout=5",
             "retries=x",
+            "max_rows=-1",
             "q=",
             "freshness_strict",
             "after=7",

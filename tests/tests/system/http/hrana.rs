@@ -84,6 +84,43 @@ fn a_transaction_continues_at_any_node_and_a_baton_is_good_once() {
 }
 
 #[test]
+fn max_rows_stops_queries_but_no_write() {
+    let (_directory, nodes) = three_nodes();
+    let (_, follower) = leader_and_follower(&nodes);
+    let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n";
+    let insert = format!("INSERT INTO t {endless} LIMIT 5 RETURNING a");
+    let row_counts = |statements: &[&str]| {
+        let mut requests = Vec::from_iter(statements.iter().copied().map(execute));
+        requests.push(json!({"type": "close"}));
+        let body = json!({"requests": requests}).to_string();
+        let json = ask(&follower, "POST", "/v3/pipeline?max_rows=2", &body).json();
+        let count = |at: usize| json["results"][at]["response"]["result"]["rows_read"].clone();
+        Value::from_iter((0..statements.len()).map(count))
+    };
+    assert_eq!(row_counts(&[endless]), json!([2]));
+    let script = ["CREATE TABLE t (a)", "BEGIN", endless, &insert, "COMMIT"];
+    assert_eq!(row_counts(&script), json!([0, 0, 2, 5, 0]));
+    assert_eq!(values(&follower, "SELECT count(*) FROM t"), json!([[5]]));
+}
+
+#[test]
+fn an_infinity_has_its_sign_and_a_missing_value_is_explained() {
+    let (_directory, _nodes, address) = one_node();
+    let requests = ["SELECT 9e999, -9e999", "SELECT ?"].map(execute);
+    let results = post(&address, &Value::Null, &requests).json()["results"].take();
+    let infinity = |sign: i8| json!({"type": "float", "value": null, "sign": sign});
+    assert_eq!(
+        results[0]["response"]["result"]["rows"],
+        json!([[infinity(1), infinity(-1)]])
+    );
+    let message = results[1]["error"]["message"].as_str().unwrap();
+    assert!(
+        message.contains("takes 1 parameter, but got 0"),
+        "{message}"
+    );
+}
+
+#[test]
 fn after_a_failover_the_rest_of_a_transaction_is_not_executed_and_counts_continue() {
     let (_directory, mut nodes) = three_nodes();
     let (leader, follower) = leader_and_follower(&nodes);

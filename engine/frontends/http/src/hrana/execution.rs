@@ -412,6 +412,7 @@ impl<'a> Execution<'a> {
             return Ok(vec![Err(Problem::stream_expired())]);
         };
         let (mut batch, memory) = chain.batch(self.request_bytes + self.result_bytes);
+        batch.rows_max = self.context.parameters.rows_max();
         let was_open = session.in_transaction();
         let only_begins = !was_open && chain.only_begins();
         if only_begins {

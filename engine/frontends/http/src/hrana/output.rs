@@ -251,8 +251,11 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>) {
             out.integer(integer);
             out.raw("\"");
         }
-        // The protocol has no other notation for an infinity.
-        ValueRef::Real(real) if real.is_infinite() => out.raw(r#"{"type":"float","value":null"#),
+        // The protocol has no other notation for an infinity. Its clients ignore unknown fields.
+        ValueRef::Real(real) if real.is_infinite() => {
+            out.raw(r#"{"type":"float","value":null,"sign":"#);
+            out.integer(if real > 0.0 { 1 } else { -1 });
+        }
         ValueRef::Real(real) => out.display(format_args!(r#"{{"type":"float","value":{real:?}"#)),
         ValueRef::Text(text) => {
             out.raw(r#"{"type":"text","value":"#);

@@ -250,13 +250,17 @@ fn arrange(names: &[Option<String>], statement: &Statement) -> Result<Vec<Value>
     if named.is_empty() && positional.len() == names.len() {
         return Ok(positional.iter().map(|value| value.0.clone()).collect());
     }
-    if named.is_empty() || !positional.is_empty() {
+    if named.is_empty() {
+        let (takes, given) = (names.len(), positional.len());
+        let plural = if takes == 1 { "" } else { "s" };
         return Err(invalid(format!(
-            "the statement takes {} values, all by position or all by name, but got {} and {}",
-            names.len(),
-            positional.len(),
-            named.len()
+            "the statement takes {takes} parameter{plural}, but got {given}: give each `?` or \
+             `:name` one value"
         )));
+    }
+    if !positional.is_empty() {
+        let advice = "the statement got both `args` and `named_args`: send only one of them";
+        return Err(invalid(advice.into()));
     }
     let entry = |NamedArgument { name, value }: &'_ NamedArgument| (name.clone(), value.0.clone());
     let given: HashMap<_, _> = named.iter().map(entry).collect();

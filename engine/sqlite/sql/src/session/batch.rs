@@ -388,7 +388,7 @@ impl SqlSession {
                 .begin_read(&self.connection, statement, parameters);
             let result = self.read_all(statement, step, batch)?;
             if let (Some(read), StatementResult::Rows(rows)) = (&mut read, &result.0) {
-                read.add_all(rows);
+                read.add_all(rows, batch.rows_max);
             }
             self.reads.end_read(read, statement);
             return Ok(result);
@@ -422,7 +422,9 @@ impl SqlSession {
         let mut size = ResultSize::new(batch);
         let mut gathered = size.add(rows.overhead_bytes());
         let mut checked_at = 0;
-        while gathered.is_ok() && step == Step::Row {
+        let rows_max = batch.rows_max.filter(|_| !writes).map(u64::from);
+        let has_enough = |rows: &PackedRows| rows_max.is_some_and(|max| rows.row_count() >= max);
+        while gathered.is_ok() && step == Step::Row && !has_enough(&rows) {
             gathered = statement.values().enumerate().try_for_each(|(at, value)| {
                 let value = value?;
                 size.add(PackedRows::bytes_of(value))?;
@@ -436,7 +438,7 @@ impl SqlSession {
                 }
                 Ok(())
             });
-            if gathered.is_ok() {
+            if gathered.is_ok() && !has_enough(&rows) {
                 step = self.connection.step(statement)?;
             }
         }

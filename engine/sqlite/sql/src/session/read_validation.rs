@@ -73,13 +73,13 @@ impl RecordedRead {
         }
     }
 
-    /// Records the whole result.
-    pub(super) fn add_all(&mut self, rows: &PackedRows) {
+    /// Records the result, which is whole unless it has reached `rows_max`.
+    pub(super) fn add_all(&mut self, rows: &PackedRows, rows_max: Option<u32>) {
         let mut values = rows.values().peekable();
         while values.peek().is_some() && self.rows.bytes <= BYTES_MAX {
             self.rows.add(values.by_ref().take(rows.columns.len()));
         }
-        self.finish();
+        self.is_whole = rows_max.is_none_or(|max| rows.row_count() < u64::from(max));
     }
 
     pub(super) fn finish(&mut self) {

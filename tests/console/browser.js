@@ -50,6 +50,8 @@ export class Tab {
   errors = [];
   /** @type {Set<string>} */
   origins = new Set();
+  /** @type {RegExp | null} Errors that the current test provokes. */
+  expectedErrors = null;
 
   /** @param {Page} page */
   constructor(page) {
@@ -65,6 +67,16 @@ export class Tab {
   /** @param {Browser} browser */
   static async open(browser) {
     return new Tab((await browser.pages())[0]);
+  }
+
+  /** Returns the unexpected errors and the origins since the last call, and closes any dialog. */
+  async finishTest() {
+    await this.page.evaluate(() => document.querySelector("dialog")?.close());
+    const errors = this.errors.splice(0).filter((text) => !this.expectedErrors?.test(text));
+    const origins = [...this.origins];
+    this.origins.clear();
+    this.expectedErrors = null;
+    return { errors, origins };
   }
 
   /** @param {string} selector */
@@ -87,6 +99,18 @@ export class Tab {
       const matches = (text) => (wanted instanceof RegExp ? wanted.test(text) : text === wanted);
       if (texts.some(matches)) return true;
       throw new Error(`found ${JSON.stringify(texts)}, and ${await this.texts(".notice")}`);
+    });
+  }
+
+  /**
+   * Waits until the elements have exactly these texts.
+   * @param {string} selector
+   * @param {string[]} wanted
+   */
+  async seeAll(selector, wanted) {
+    await until(`${selector} shows ${wanted}`, async () => {
+      assert.deepEqual(await this.texts(selector), wanted);
+      return true;
     });
   }
 
@@ -135,12 +159,26 @@ export class Tab {
   }
 
   /**
+   * Reloads the page, and logs in again.
+   * @param {string} password
+   */
+  async reload(password) {
+    await this.page.reload();
+    await this.logIn("admin", password);
+  }
+
+  /**
+   * Opens a URL of the console, and waits until the page has routed it.
    * @param {string} view
    * @param {Record<string, string>} parameters
    */
   async visit(view, parameters = {}) {
     const fragment = `#${view}?${new URLSearchParams(parameters)}`;
-    await this.page.evaluate((hash) => (location.hash = hash), fragment);
+    await this.page.evaluate(async (hash) => {
+      if (location.hash === hash) return;
+      location.hash = hash;
+      await new Promise((resolve) => addEventListener("hashchange", resolve, { once: true }));
+    }, fragment);
   }
 
   /**

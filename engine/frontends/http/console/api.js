@@ -26,16 +26,20 @@ export class RequestError extends Error {
 /**
  * Sends a request, and throws unless its status is 200.
  * @param {string} path
- * @param {{method?: string, body?: unknown, signal?: AbortSignal}} options The body becomes JSON.
+ * @param {object} options
+ * @param {string} [options.method]
+ * @param {unknown} [options.body] It becomes JSON.
+ * @param {AbortSignal} [options.signal]
+ * @param {boolean} [options.mayCreate] Whether the node may create a missing database.
  */
-export async function request(path, { method = "GET", body, signal } = {}) {
-  const headers = new Headers();
+export async function request(path, { method = "GET", body, signal, mayCreate } = {}) {
+  const headers = new Headers(mayCreate ? {} : { "X-Ringlite-No-Create": "1" });
   if (authorization) headers.set("Authorization", authorization);
   // Behind a proxy without TLS, only this type shows that a POST is not from a foreign page.
   if (method === "POST") headers.set("Content-Type", "application/json");
   const options = { method, headers, signal, credentials, body: JSON.stringify(body) };
   const response = await fetch(path, { ...options, cache: "no-store" }).catch((error) => {
-    throw signal?.aborted ? error : new RequestError("the node does not respond", 0);
+    throw error.name === "AbortError" ? error : new RequestError("the node does not respond", 0);
   });
   if (response.ok) return response;
   const isJson = response.headers.get("Content-Type")?.startsWith("application/json");

@@ -55,12 +55,18 @@ export function fill(parent, ...children) {
 
 /**
  * Like `fill`, but updates existing nodes in place, so that the focus and the selection survive.
- * They keep their listeners, so an element with a listener needs a `data-key` that identifies it.
+ * They keep their listeners, so an element that the user acts on needs a `data-key` that identifies
+ * it. It is never reused for another key, and it survives if siblings are added or removed.
  * @param {Element} parent
  * @param {Child[]} children
  */
 export function patch(parent, ...children) {
   patchChildren(parent, html("div", "", ...children));
+}
+
+/** @param {Node} node */
+function keyOf(node) {
+  return node instanceof HTMLElement ? node.dataset.key : undefined;
 }
 
 /**
@@ -69,10 +75,14 @@ export function patch(parent, ...children) {
  */
 function patchChildren(current, wanted) {
   const nodes = [...wanted.childNodes];
+  const keys = new Set(nodes.map(keyOf));
+  for (const old of [...current.childNodes]) {
+    if (keyOf(old) !== undefined && !keys.has(keyOf(old))) old.remove();
+  }
   nodes.forEach((node, index) => {
-    const old = current.childNodes[index];
-    if (old) patchNode(old, node);
-    else current.append(node);
+    const old = current.childNodes[index] ?? null;
+    if (old && keyOf(old) === keyOf(node)) patchNode(old, node);
+    else current.insertBefore(node, old);
   });
   while (current.childNodes.length > nodes.length) current.lastChild?.remove();
 }
@@ -84,7 +94,7 @@ function patchChildren(current, wanted) {
 function patchNode(old, node) {
   if (old.isEqualNode(node)) return;
   const isElement = old instanceof HTMLElement && node instanceof HTMLElement;
-  if (!isElement || old.tagName !== node.tagName || old.dataset.key !== node.dataset.key) {
+  if (!isElement || old.tagName !== node.tagName) {
     old.replaceWith(node);
     return;
   }

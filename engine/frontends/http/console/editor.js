@@ -2,9 +2,10 @@
 
 import { RequestError } from "./api.js";
 import { fill, html } from "./dom.js";
-import { messageOf, shorten } from "./format.js";
+import { formatClock, formatCount, messageOf, shorten } from "./format.js";
 import { historyCard } from "./history.js";
 import { outcomeElements } from "./results.js";
+import { linkTo, parameter } from "./routes.js";
 import { runReadOnly, runWriting } from "./sql.js";
 import { highlight, splitStatements } from "./syntax.js";
 import { button, emptyState, errorNotice, loading, notice } from "./widgets.js";
@@ -13,6 +14,8 @@ import { setEnabled, showDialog, sqlBlock } from "./widgets.js";
 /** @import { Context, View } from "./routes.js" */
 
 const MODIFIER = /Mac|iPhone|iPad/.test(navigator.userAgent) ? "⌘" : "Ctrl";
+/** The choices for the rows of each query. All of them are held in memory. */
+const ROW_LIMITS = [1_000, 10_000, Infinity];
 
 /**
  * @param {string} database
@@ -39,7 +42,6 @@ function failureNotice(error, isCancelled, isWriting) {
 }
 
 class Editor {
-  database = "";
   /** @type {AbortController | null} */
   #running = null;
   #input = html("textarea", {
@@ -53,12 +55,26 @@ class Editor {
   });
   /** The text area is transparent, and lies over this highlighted copy of its text. */
   #mirror = html("pre", { "aria-hidden": "true" });
+  /** Names the database of the output, which outlasts the selection. */
+  #origin = html("p", { class: "origin", hidden: true });
+  #limit = html(
+    "select",
+    { "aria-label": "Row limit" },
+    ...ROW_LIMITS.map((rows) =>
+      html(
+        "option",
+        { value: String(rows) },
+        rows < Infinity ? formatCount(rows, "row") : "All rows",
+      ),
+    ),
+  );
   #output = html("div", "stack output");
   #announcement = html("span", { class: "unseen", role: "status" });
   #run = button("Run", () => this.#start(false), { icon: "run", kind: "primary" });
   #explain = button("Explain", () => this.#start(true), { icon: "plan" });
-  #cancel = button("Cancel", () => this.#running?.abort(), { icon: "stop" });
-  #history = historyCard((sql) => {
+  #cancel = button("Cancel", () => this.cancel(), { icon: "stop" });
+  #history = historyCard((sql, database) => {
+    location.hash = linkTo("sql", { database });
     this.#input.value = sql;
     this.#highlight();
     this.#input.focus();
@@ -68,12 +84,22 @@ class Editor {
     const keys = html("span", "hint keys", html("kbd", "", MODIFIER), html("kbd", "", "Enter"));
     keys.append("runs the selection, or everything");
     const source = html("div", "source", html("div", "", this.#mirror, this.#input));
-    const footer = html("footer", "", this.#run, this.#explain, this.#cancel, keys);
-    const work = html("div", "stack", html("section", "card", source, footer), this.#output);
+    const footer = html("footer", "", this.#run, this.#explain, this.#cancel, keys, this.#limit);
+    const work = html(
+      "div",
+      "stack",
+      html("section", "card", source, footer),
+      this.#origin,
+      this.#output,
+    );
     this.element = html("div", "editor", work, this.#history.element, this.#announcement);
     const text = "Queries run immediately. Writes need a confirmation.";
     fill(this.#output, emptyState("sql", "No results yet", text));
     this.#setRunning(null);
+  }
+
+  cancel() {
+    this.#running?.abort();
   }
 
   #highlight() {
@@ -82,7 +108,6 @@ class Editor {
 
   /** @param {KeyboardEvent} event */
   #onKey(event) {
-    if (event.key === "Escape") this.#running?.abort();
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
     this.#start(event.shiftKey);
@@ -105,14 +130,23 @@ class Editor {
     const statements = splitStatements(script).map((sql) =>
       isPlan ? `EXPLAIN QUERY PLAN ${sql.replace(/^EXPLAIN\s+(QUERY\s+PLAN\s+)?/i, "")}` : sql,
     );
-    if (this.#running || statements.length === 0) return;
-    const [database, running] = [this.database, new AbortController()];
+    const database = parameter("database");
+    if (this.#running || statements.length === 0 || database === null) return;
+    const running = new AbortController();
+    const options = { signal: running.signal, rowsMax: Number(this.#limit.value) };
     let isWriting = false;
     this.#setRunning(running);
     this.#history.add(script, database);
+    fill(
+      this.#origin,
+      "Last run: ",
+      html("strong", "", database),
+      ` at ${formatClock(Date.now())}`,
+    );
+    this.#origin.hidden = false;
     fill(this.#output, loading("Running…"));
     try {
-      let outcome = await runReadOnly(database, statements, running.signal);
+      let outcome = await runReadOnly(database, statements, options);
       if (!outcome) {
         fill(this.#output);
         if (!(await confirmWrite(database, statements))) {
@@ -121,7 +155,7 @@ class Editor {
         }
         isWriting = true;
         fill(this.#output, loading("Running…"));
-        outcome = await runWriting(database, statements, running.signal);
+        outcome = await runWriting(database, statements, options);
       }
       fill(this.#output, ...outcomeElements(outcome, statements));
     } catch (error) {
@@ -139,8 +173,11 @@ let editor;
  * @param {Context} context
  * @returns {View}
  */
-export function editorView({ database }) {
+export function editorView({ signal }) {
   editor ??= new Editor();
-  editor.database = database;
+  /** @param {KeyboardEvent} event In a dialog, Escape only closes it. */
+  const onkeydown = ({ key }) =>
+    key === "Escape" && !document.querySelector("dialog") && editor?.cancel();
+  addEventListener("keydown", onkeydown, { signal });
   return { element: editor.element };
 }

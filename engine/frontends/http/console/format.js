@@ -1,7 +1,10 @@
-// Numbers, sizes and times for display.
+// Numbers, sizes, times and names for display.
 
 const WHOLE = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const ROUNDED = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
+
+/** It sorts `tenant-2` before `tenant-10`. */
+export const compareNames = new Intl.Collator("en", { numeric: true }).compare;
 
 /** @param {number} number */
 export function formatNumber(number) {
@@ -55,6 +58,15 @@ export function capitalize(text) {
 export function shorten(text, lengthMax) {
   if (text.length <= lengthMax) return text;
   return `${text.slice(0, lengthMax).replace(/[\ud800-\udbff]$/, "")}…`;
+}
+
+/**
+ * Whether a name contains the text of a search, in any case.
+ * @param {string} name
+ * @param {string} search
+ */
+export function matches(name, search) {
+  return name.toLowerCase().includes(search.trim().toLowerCase());
 }
 
 /** @param {unknown} error */

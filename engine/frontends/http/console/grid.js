@@ -1,18 +1,17 @@
-// Tables of values, with paging and export.
+// Tables of values, with sorting and export.
 
 import { html } from "./dom.js";
-import { formatBytes, formatCount, formatNumber, shorten } from "./format.js";
+import { formatBytes, shorten } from "./format.js";
 import { icon } from "./icons.js";
 import { EXCERPT_LENGTH_MAX, Excerpt, textOf, toCsv, toJson, typeOf } from "./values.js";
-import { button, iconButton, setEnabled, showDialog, showError, table } from "./widgets.js";
+import { button, showDialog, showError, table } from "./widgets.js";
 
 /**
  * @import { Cell, Column, Rows, Value } from "./values.js"
- * @typedef {{index: number, isDescending: boolean}} Order
- * @typedef {{order: Order | null, onsort: (index: number) => void}} Sorting
+ * @typedef {{column: string, isDescending: boolean}} Order
+ * @typedef {{order: Order | null, onsort: (column: string) => void}} Sorting
  */
 
-export const PAGE_ROWS = 50;
 const CELL_LENGTH_MAX = 60;
 const SIZE_SHOWN_BYTES_MIN = 1024;
 
@@ -77,17 +76,16 @@ export function valueElement(column, cell) {
 
 /**
  * @param {Column} column
- * @param {number} index
  * @param {boolean} isNumeric
  * @param {Sorting} [sorting]
  */
-function heading({ name, type }, index, isNumeric, sorting) {
+function heading({ name, type }, isNumeric, sorting) {
   const label = [html("span", "", shorten(name, CELL_LENGTH_MAX)), type && html("small", "", type)];
   const attributes = { scope: "col", class: isNumeric && "numeric" };
   if (!sorting) return html("th", attributes, ...label);
-  const order = sorting.order?.index === index ? sorting.order : null;
+  const order = sorting.order?.column === name ? sorting.order : null;
   const arrow = order && icon(order.isDescending ? "down" : "up");
-  const onclick = () => sorting.onsort(index);
+  const onclick = () => sorting.onsort(name);
   const control = html("button", { type: "button", title: "Sort", onclick }, ...label, arrow);
   const direction = order ? (order.isDescending ? "descending" : "ascending") : undefined;
   return html("th", { ...attributes, "aria-sort": direction }, control);
@@ -102,37 +100,13 @@ export function grid({ columns, rows }, sorting) {
     const types = rows.map((row) => typeOf(row[index])).filter((type) => type !== "null");
     return types.length > 0 && types.every((type) => type === "integer" || type === "real");
   });
-  const headings = columns.map((at, index) => heading(at, index, areNumeric[index], sorting));
+  const headings = columns.map((at, index) => heading(at, areNumeric[index], sorting));
   const cells = rows.map((row) =>
     row.map((value, index) =>
       html("td", areNumeric[index] ? "numeric" : "", valueElement(columns[index].name, value)),
     ),
   );
   return table("Rows", headings, cells, "grid");
-}
-
-/**
- * The position within the rows, with buttons for the adjacent pages.
- * @param {(offset: number) => void} onpage
- */
-export function pager(onpage) {
-  let [offset, hasMore] = [0, false];
-  const position = html("span", { class: "position", role: "status" });
-  const back = () => offset > 0 && onpage(offset - PAGE_ROWS);
-  const previous = iconButton("previous", "Previous page", back);
-  const next = iconButton("next", "Next page", () => hasMore && onpage(offset + PAGE_ROWS));
-  /** @param {{offset: number, count: number, hasMore: boolean, total: number | null}} page */
-  const show = (page) => {
-    ({ offset, hasMore } = page);
-    const range = `${formatNumber(offset + 1)}–${formatNumber(offset + page.count)}`;
-    const total = page.total === null ? "" : ` of ${formatCount(page.total, "row")}`;
-    const isAll = offset === 0 && !hasMore;
-    position.textContent = isAll || !page.count ? formatCount(page.count, "row") : range + total;
-    previous.hidden = next.hidden = isAll;
-    setEnabled(previous, offset > 0);
-    setEnabled(next, hasMore);
-  };
-  return { element: html("div", "pager", position, previous, next), show };
 }
 
 /**

@@ -39,7 +39,7 @@ export function clearHistory() {
   store([]);
 }
 
-/** @param {(sql: string) => void} onchoose */
+/** @param {(sql: string, database: string) => void} onchoose */
 export function historyCard(onchoose) {
   const list = html("div", "entries");
   let entries = load();
@@ -47,7 +47,7 @@ export function historyCard(onchoose) {
   const item = ({ sql, database, time }) => {
     const label = [html("code", "", shorten(splitStatements(sql).join("; "), 200))];
     label.push(html("small", "", `${formatClock(time)} · ${database}`));
-    return html("button", { type: "button", onclick: () => onchoose(sql) }, ...label);
+    return html("button", { type: "button", onclick: () => onchoose(sql, database) }, ...label);
   };
   /** @param {Entry[]} changed */
   const show = (changed) => {

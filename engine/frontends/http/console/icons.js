@@ -28,6 +28,8 @@ const PATHS = {
   refresh: "M16.5 10a6.5 6.5 0 1 1-2.2-4.9L16.5 7M16.5 3v4h-4",
   previous: "M12 5l-5 5 5 5",
   next: "M8 5l5 5-5 5",
+  first: "M14 5l-5 5 5 5M6 5v10",
+  last: "M6 5l5 5-5 5M14 5v10",
   up: "M10 15V5M6 9l4-4 4 4",
   down: "M10 5v10M6 11l4 4 4-4",
   plus: "M10 4v12M4 10h12",

@@ -1,10 +1,10 @@
 // The entry point: the theme, the login, and then the views.
 
-import { openSession } from "./api.js";
+import { openSession, sleep } from "./api.js";
 import { fill, html } from "./dom.js";
 import { clearHistory, selectHistory } from "./history.js";
 import { logo, showLogin } from "./login.js";
-import { monitor } from "./monitor.js";
+import { POLL_INTERVAL_MS, monitor } from "./monitor.js";
 import { Shell } from "./shell.js";
 import { button, errorNotice, iconButton } from "./widgets.js";
 
@@ -60,7 +60,8 @@ async function start() {
     session.has_users && !needsLogin && iconButton("leave", "Log in as another user", switchUser),
   );
   new Shell(account);
-  monitor.run();
+  await sleep(POLL_INTERVAL_MS);
+  monitor.repeat(() => monitor.refresh());
 }
 
 start().catch((error) => {

@@ -14,6 +14,7 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {boolean} leader
  * @property {boolean} [read_replica]
  * @property {boolean} [reachable]
+ * @property {number | null} matched_index
  * @property {number | null} lag
  * @property {{sent_bytes: number, bytes: number}} [snapshot]
  * @property {string} [impairment]
@@ -24,6 +25,16 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {string} stage
  * @property {number | null} seconds
  * @property {number | null} written_bytes
+ *
+ * @typedef {object} Running
+ * @property {number} id
+ * @property {number} node
+ * @property {string} database
+ * @property {string | null} user
+ * @property {string} sql
+ * @property {boolean} idle
+ * @property {number} seconds
+ * @property {number | null} lock_seconds
  *
  * @typedef {object} Webhook
  * @property {string} destination
@@ -40,6 +51,7 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {Member[]} members
  * @property {Shard[] | null} shards
  * @property {LongWork[]} [long_work]
+ * @property {Running[]} [running_statements]
  * @property {{destination: string, age_seconds: number | null, error: string | null}} [backup]
  * @property {Webhook} [webhook]
  * @property {string[]} [warnings]
@@ -62,8 +74,8 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {number | null} newLeader
  */
 
-const POLL_INTERVAL_MS = 1_000;
-const POLL_TIMEOUT_MS = 10_000;
+export const POLL_INTERVAL_MS = 1_000;
+export const POLL_TIMEOUT_MS = 10_000;
 export const HISTORY_SECONDS = 900;
 /** It contains password hashes and is managed with `ringlite user`, so the console omits it. */
 const USER_DATABASE = "ringlite.users";
@@ -145,30 +157,20 @@ class Monitor extends EventTarget {
     return this.error instanceof RequestError && this.error.status === 401;
   }
 
-  /** Polls while the page is visible. */
-  async run() {
-    while (!this.isLoggedOut) {
-      await sleep(POLL_INTERVAL_MS);
-      if (!document.hidden) await this.refresh();
-    }
-  }
-
   refresh() {
     this.#poll ??= this.#read().finally(() => (this.#poll = null));
     return this.#poll;
   }
 
   /**
-   * Whether a database exists, according to a recent status.
-   * @param {string} name
+   * Runs a task repeatedly while the page is visible, until the signal is aborted.
+   * @param {() => Promise<unknown>} task
+   * @param {AbortSignal} [signal]
    */
-  async hasDatabase(name) {
-    const isListed = () => this.report?.databases.some((database) => database.name === name);
-    const isRecent = performance.now() - this.#reportedAt < 2 * POLL_INTERVAL_MS;
-    if (isRecent && isListed()) return true;
-    await this.refresh();
-    if (this.error) throw this.error;
-    return isListed();
+  async repeat(task, signal) {
+    for (; !signal?.aborted && !this.isLoggedOut; await sleep(POLL_INTERVAL_MS, signal)) {
+      if (!document.hidden) await task();
+    }
   }
 
   async #read() {

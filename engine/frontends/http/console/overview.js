@@ -1,16 +1,16 @@
 // The cluster at a glance.
 
-import { request } from "./api.js";
+import { cancelButton } from "./cancellation.js";
 import { Chart } from "./chart.js";
 import { html, patch, styled } from "./dom.js";
 import { capitalize, formatBytes, formatCount, formatDuration } from "./format.js";
-import { formatLatency, formatNumber } from "./format.js";
+import { formatLatency, formatNumber, shorten } from "./format.js";
 import { icon } from "./icons.js";
 import { HISTORY_SECONDS, currentVerdict, meanOf, monitor, sumOf, totalsOf } from "./monitor.js";
-import { badge, button, card, notice, segmented, showDialog, showError, table } from "./widgets.js";
+import { badge, card, notice, segmented, table } from "./widgets.js";
 
 /**
- * @import { LongWork, Member, Report, Sample, Webhook } from "./monitor.js"
+ * @import { LongWork, Member, Report, Running, Sample, Webhook } from "./monitor.js"
  * @import { Context, View } from "./routes.js"
  */
 
@@ -99,33 +99,40 @@ function webhookCard(webhook) {
   return card("Webhook", aside, html("dl", "webhook", ...entries, ...causes));
 }
 
-/** @param {string} database */
-async function cancelWork(database) {
-  const text = `The long-running transaction in ${database} is rolled back, and its client fails.`;
-  const buttons = { accept: "Roll back", dismiss: "Keep running" };
-  if (!(await showDialog("Cancel the transaction?", [html("p", "", text)], buttons))) return;
-  try {
-    await request(`/console/cancel?${new URLSearchParams({ database })}`, { method: "POST" });
-    await monitor.refresh();
-  } catch (error) {
-    await showError("The transaction was not cancelled", error);
-  }
-}
-
-/** @param {LongWork} work */
-function longWork({ database, what, stage, seconds, written_bytes }) {
+/**
+ * @param {Partial<LongWork>} work
+ * @param {Running} [holder] The transaction, if the user may cancel it.
+ */
+function workItem({ database, what = "transaction", stage, seconds, written_bytes }, holder) {
   const details = [
-    WORK_STAGES[stage] ?? stage,
-    seconds !== null && formatDuration(seconds),
-    written_bytes !== null && `${formatBytes(written_bytes)} written`,
+    stage && (WORK_STAGES[stage] ?? stage),
+    typeof seconds === "number" && formatDuration(seconds),
+    typeof written_bytes === "number" && `${formatBytes(written_bytes)} written`,
+    holder && shorten(holder.sql, 100),
   ];
-  const cancel = button("Cancel", () => cancelWork(database), { icon: "stop" });
-  cancel.dataset.key = database;
-  cancel.ariaLabel = `Cancel the transaction in ${database}`;
   const title = html("strong", "", `${capitalize(what)} in ${database}`);
   const text = html("div", "", title, html("span", "", details.filter(Boolean).join(" · ")));
-  // After its commit, a transaction has no time and cannot be cancelled.
-  return html("li", "", html("span", "spinner"), text, seconds !== null && cancel);
+  return html("li", "", html("span", "spinner"), text, holder && cancelButton(holder));
+}
+
+/**
+ * Only lock holders have an id. The long work adds their progress, and the commits that are being
+ * checkpointed, which have no time.
+ * @param {Report} report
+ */
+function workItems({ status: { long_work = [], running_statements = [] } }) {
+  const holders = running_statements.filter(({ lock_seconds }) => (lock_seconds ?? 0) >= 1);
+  /** @type {(work: LongWork, holder: Running) => boolean} */
+  const isOf = (work, holder) => work.seconds !== null && work.database === holder.database;
+  const items = holders.map((holder) => {
+    const progress = long_work.find((work) => isOf(work, holder));
+    return workItem(
+      { ...progress, database: holder.database, seconds: holder.lock_seconds },
+      holder,
+    );
+  });
+  const others = long_work.filter((work) => !holders.some((holder) => isOf(work, holder)));
+  return [...items, ...others.map((work) => workItem(work))];
 }
 
 /**
@@ -133,7 +140,9 @@ function longWork({ database, what, stage, seconds, written_bytes }) {
  * @param {Report} report
  */
 function memberRow(member, { node }) {
-  const { id, address, reachable, snapshot, impairment, lag } = member;
+  const { id, address, reachable, snapshot, impairment, matched_index } = member;
+  // A new leader assumes an empty log until the member responds.
+  const lag = matched_index === 0 && !reachable ? null : member.lag;
   const name = html("strong", "", `Node ${id}`, id === node.id && html("small", "", "this node"));
   const role = member.read_replica ? "Read replica" : capitalize(member.role);
   let [state, tone] = reachable ? ["Reachable", "good"] : ["Unreachable", "bad"];
@@ -245,7 +254,7 @@ export function overviewView({ signal }) {
     if (!report) return;
     const start = (monitor.samples.at(-1)?.time ?? 0) - windowSeconds * 1_000;
     const samples = monitor.samples.filter(({ time }) => time >= start);
-    const work = (report.status.long_work ?? []).map(longWork);
+    const work = workItems(report);
     const workCard = card("Long-running transactions", null, html("ul", "work", ...work));
     patch(state, verdict());
     patch(figures, ...facts(report));

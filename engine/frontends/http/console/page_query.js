@@ -7,6 +7,7 @@ import { EXCERPT_LENGTH_MAX, Excerpt } from "./values.js";
 /**
  * @import { Order } from "./grid.js"
  * @import { Cell, Value } from "./values.js"
+ * @typedef {{database: string, table: string, where: string}} Source `where` is SQL, or empty.
  */
 
 /** A longer value arrives as its type, its size and its start, padded to be longer than this. */
@@ -21,8 +22,10 @@ const START_LENGTH = 100;
  */
 function shortened(column, length) {
   const header = `printf('%s %-${WHOLE_BYTES_MAX}d', typeof(${column}), octet_length(${column}))`;
-  const start = `substr(${column}, 1, ${length})`;
-  const text = `${header} || iif(typeof(${column}) = 'blob', hex(${start}), ${start})`;
+  // On TEXT, `substr` would stop at a NUL. A character has at most 4 bytes.
+  const blob = `hex(substr(${column}, 1, ${length}))`;
+  const start = `CAST(substr(CAST(${column} AS BLOB), 1, ${4 * length}) AS TEXT)`;
+  const text = `${header} || iif(typeof(${column}) = 'blob', ${blob}, ${start})`;
   return `iif(octet_length(${column}) > ${WHOLE_BYTES_MAX}, ${text}, ${column})`;
 }
 
@@ -42,17 +45,33 @@ function decodeCell(value) {
 }
 
 /**
- * @param {string} database
- * @param {string} table
+ * The line break ends a comment in the condition.
+ * @param {Source} source
+ */
+function fromClause({ table, where }) {
+  return `FROM ${quoteName(table)} ${where && `WHERE (${where}\n)`}`;
+}
+
+/**
+ * @param {Source} source
+ * @param {AbortSignal} signal
+ */
+export async function countRows(source, signal) {
+  const [{ rows }] = await read(source.database, [`SELECT count(*) ${fromClause(source)}`], signal);
+  return Number(rows[0][0]);
+}
+
+/**
+ * @param {Source} source
  * @param {{order: Order | null, offset: number, count: number}} range
  * @param {AbortSignal} signal
  */
-export async function readPage(database, table, { order, offset, count }, signal) {
-  const from = `FROM ${quoteName(table)} AS t`;
+export async function readPage(source, { order, offset, count }, signal) {
+  const [{ database, table }, from] = [source, fromClause(source)];
   const [{ columns }] = await read(database, [`SELECT * ${from} LIMIT 0`], signal);
-  const names = columns.map(({ name }) => `t.${quoteName(name)}`);
-  const key = order && names[order.index];
-  const sorted = key ? `ORDER BY ${key} ${order.isDescending ? "DESC" : ""}` : "";
+  const names = columns.map(({ name }) => `${quoteName(table)}.${quoteName(name)}`);
+  const key = names[columns.findIndex(({ name }) => name === order?.column)];
+  const sorted = key ? `ORDER BY ${key} ${order?.isDescending ? "DESC" : ""}` : "";
   /**
    * It always selects all columns, since fewer could use an index with another order.
    * @type {(limit: string, long?: number) => Promise<Cell[][]>}

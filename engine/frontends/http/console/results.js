@@ -2,7 +2,9 @@
 
 import { fill, html } from "./dom.js";
 import { formatCount, formatLatency, shorten } from "./format.js";
-import { PAGE_ROWS, exportButtons, grid, pager } from "./grid.js";
+import { exportButtons, grid } from "./grid.js";
+import { pager } from "./pager.js";
+import { isFormula } from "./values.js";
 import { badge, card, notice } from "./widgets.js";
 
 /** @import { Outcome, Result } from "./sql.js" */
@@ -15,22 +17,31 @@ function caption({ sql }) {
   return html("code", "caption", shorten(sql, 200));
 }
 
+/**
+ * How the exports differ from the query's result.
+ * @param {Result} result
+ */
+function exportNotes({ columns, rows, hasMore }) {
+  const count = formatCount(rows.length, "row");
+  const limit = `Only the first ${count} are shown and exported. For more, raise the row limit.`;
+  const formula = `CSV puts an apostrophe before text that a spreadsheet would run as a formula,
+    such as +49. JSON is exact.`;
+  const hasFormula = [columns.map(({ name }) => name), ...rows].some((row) => row.some(isFormula));
+  return [hasMore && notice("warning", limit), hasFormula && notice("info", formula)];
+}
+
 /** @param {Result} result */
 function rowsCard(result) {
   const { columns, rows } = result;
   const content = html("div", "rows");
-  /** @param {number} offset */
-  const show = (offset) => {
-    const page = rows.slice(offset, offset + PAGE_ROWS);
-    fill(content, grid({ columns, rows: page }));
-    const hasMore = offset + PAGE_ROWS < rows.length;
-    pages.show({ offset, count: page.length, hasMore, total: rows.length });
-  };
-  const pages = pager(show);
-  show(0);
+  /** @param {number} page */
+  const show = (page) => fill(content, grid({ columns, rows: pages.slice(rows, page) }));
+  const pages = pager("row", show);
+  show(1);
   const header = html("header", "", caption(result), ...exportButtons("result", result));
   const time = html("span", "hint", formatLatency(result.time_us));
-  return html("section", "card result", header, content, html("footer", "", time, pages.element));
+  const footer = html("footer", "", time, pages.element);
+  return html("section", "card result", header, ...exportNotes(result), content, footer);
 }
 
 /** @param {Result} result */

@@ -1,50 +1,101 @@
 // The tables of a database, and whether their changes are captured.
 
-import { messageOf } from "./format.js";
+import { RequestError } from "./api.js";
+import { html, patch } from "./dom.js";
+import { compareNames, messageOf } from "./format.js";
+import { monitor } from "./monitor.js";
 import { read } from "./sql.js";
+import { errorNotice } from "./widgets.js";
 
 /**
- * @typedef {{name: string, isView: boolean}} Table
+ * @typedef {{name: string, type: string}} Table Its type is table, view, virtual or shadow.
+ *
+ * @typedef {object} Capture
+ * @property {string[] | null} tables Null for all, and unknown if there is an error.
+ * @property {number} [nonce] It changes when capture is turned off and on.
+ * @property {string} [error]
  *
  * @typedef {object} Schema
+ * @property {bigint} version It also changes with the capture settings.
  * @property {Table[]} tables
- * @property {{tables: string[] | null, error?: string} | null} capture Null if it is off. Its
- *   `tables` are null for all, and unknown if there is an `error`.
+ * @property {Capture | null} capture Null if it is off.
  */
 
 const CHANGES_TABLE = "_ringlite_changes";
+const VERSION = "PRAGMA schema_version";
 
 /**
  * @param {string} database
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  * @returns {Promise<Schema>}
  */
 export async function readSchema(database, signal) {
-  const list = `SELECT name, type FROM sqlite_schema
-    WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite!_%' ESCAPE '!'
-    ORDER BY name COLLATE NOCASE`;
-  const [{ rows }] = await read(database, [list], signal);
-  const all = rows.map(([name, type]) => ({ name: String(name), isView: type === "view" }));
+  // A query of `pragma_table_list` would need the permission `read`.
+  const [versions, { rows }] = await read(database, [VERSION, "PRAGMA main.table_list"], signal);
+  const version = BigInt(String(versions.rows[0][0]));
+  const all = rows
+    .map(([, name, type]) => ({ name: String(name), type: String(type) }))
+    .filter(({ name }) => !/^sqlite_/i.test(name))
+    .sort((one, other) => compareNames(one.name, other.name));
   const tables = all.filter(({ name }) => name !== CHANGES_TABLE);
-  if (tables.length === all.length) return { tables, capture: null };
+  if (tables.length === all.length) return { version, tables, capture: null };
   try {
     const settings = `SELECT CAST(data AS TEXT) FROM ${CHANGES_TABLE} WHERE id = 0`;
     const [result] = await read(database, [settings], signal);
-    return { tables, capture: { tables: JSON.parse(String(result.rows[0][0])).tables } };
+    return { version, tables, capture: JSON.parse(String(result.rows[0][0])) };
   } catch (error) {
+    if (signal?.aborted || error instanceof RequestError) throw error;
     // A user without `read` may still see the schema.
-    signal.throwIfAborted();
-    return { tables, capture: { tables: [], error: messageOf(error) } };
+    return { version, tables, capture: { tables: [], error: messageOf(error) } };
   }
+}
+
+/**
+ * Reports the schema now, after each change, and after each failure, until the signal is aborted.
+ * @param {string} database
+ * @param {AbortSignal} signal
+ * @param {(schema: Schema) => void} onschema
+ * @returns `problem` shows the current failure, and `check` looks for a change immediately.
+ */
+export function watchSchema(database, signal, onschema) {
+  const problem = html("div", "stack");
+  /** @type {bigint | null} */
+  let version = null;
+  const isCurrent = async () => (await read(database, [VERSION], signal))[0].rows[0][0] === version;
+  const check = async () => {
+    try {
+      if (version !== null && (await isCurrent())) return;
+      const schema = await readSchema(database, signal);
+      signal.throwIfAborted();
+      version = schema.version;
+      patch(problem);
+      onschema(schema);
+    } catch (error) {
+      version = null;
+      patch(problem, errorNotice(error));
+    }
+  };
+  monitor.repeat(check, signal);
+  return { problem, check };
+}
+
+/** @param {Table} table */
+export function canCapture({ type }) {
+  return type === "table";
 }
 
 /**
  * @param {Schema} schema
  * @param {Table} table
  */
-export function isCaptured({ capture }, { name, isView }) {
-  if (!capture || isView) return false;
+export function isCaptured({ capture }, table) {
+  if (!capture || !canCapture(table)) return false;
   /** @param {string} text SQLite ignores the case of ASCII letters only. */
   const folded = (text) => text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
-  return capture.tables?.some((other) => folded(other) === folded(name)) ?? true;
+  return capture.tables?.some((other) => folded(other) === folded(table.name)) ?? true;
+}
+
+/** @param {Schema} schema */
+export function capturedNames(schema) {
+  return schema.tables.filter((table) => isCaptured(schema, table)).map(({ name }) => name);
 }

@@ -1,7 +1,8 @@
-// The frame around the views: navigation, the choice of a database, and routing.
+// The frame around the views: navigation and routing.
 
 import { changesView } from "./changes.js";
 import { dataView } from "./data.js";
+import { databasesView, findDatabase, missingDatabaseView, newDatabase } from "./databases.js";
 import { fill, html, patch } from "./dom.js";
 import { editorView } from "./editor.js";
 import { capitalize, formatBytes, messageOf } from "./format.js";
@@ -10,9 +11,8 @@ import { logo } from "./login.js";
 import { currentVerdict, monitor } from "./monitor.js";
 import { overviewView } from "./overview.js";
 import { currentRoute, linkTo } from "./routes.js";
-import { createDatabase } from "./sql.js";
 import { statementsView } from "./statements.js";
-import { button, emptyState, iconButton, notice, showDialog, showError } from "./widgets.js";
+import { button, iconButton, notice } from "./widgets.js";
 
 /**
  * @import { IconName } from "./icons.js"
@@ -32,21 +32,6 @@ const [OVERVIEW, STATEMENTS] = PAGES;
 /** These pages cover all databases. */
 const CLUSTER_PAGES = [OVERVIEW, STATEMENTS];
 
-/** @param {string} view The view in which to open it. */
-async function newDatabase(view) {
-  const rules = { required: true, pattern: "[A-Za-z0-9._\\-]+", autocapitalize: "off" };
-  const input = html("input", { placeholder: "app.db", autofocus: true, ...rules });
-  const hint = html("p", "hint", "Letters, digits, dots, underscores and hyphens.");
-  const content = [html("label", "", "Name", input), hint];
-  if (!(await showDialog("New database", content, { accept: "Create", kind: "primary" }))) return;
-  try {
-    await createDatabase(input.value);
-    location.hash = linkTo(view, { database: input.value });
-  } catch (error) {
-    await showError("The database was not created", error);
-  }
-}
-
 /** Why the status is out of date, and what the user can do. */
 function connectionNotice() {
   const { error, report } = monitor;
@@ -63,24 +48,26 @@ function connectionNotice() {
   return notice("bad", text, ...links);
 }
 
+/** The page and the database in the URL, and the view that they need now. */
+function currentTarget() {
+  const { name, parameters } = currentRoute();
+  const page = PAGES.find((other) => other.name === name) ?? OVERVIEW;
+  const database = parameters.get("database");
+  let { create } = page;
+  if (!CLUSTER_PAGES.includes(page)) {
+    if (database === null) create = databasesView;
+    else if (!findDatabase(database)) create = missingDatabaseView;
+  }
+  return { page, database, create };
+}
+
 export class Shell {
-  #page = OVERVIEW;
-  /** The database that was chosen last. */
-  #database = "";
-  /** @type {View | null} Null while the database does not exist. */
-  #view = null;
+  /** @type {(ReturnType<typeof currentTarget> & {view: View}) | null} */
+  #shown = null;
   #lifetime = new AbortController();
-  #links = PAGES.map((page) =>
-    html("a", { href: linkTo(page.name) }, icon(page.icon), html("span", "", page.title)),
-  );
+  #links = html("nav", { "aria-label": "Views" });
   #title = html("h1", { tabindex: "-1" });
-  #picker = html("select", {
-    "aria-label": "Database",
-    onchange: ({ target }) => (location.hash = linkTo(this.#page.name, { database: target.value })),
-  });
-  #size = html("span", "hint");
-  #add = iconButton("plus", "New database", () => newDatabase(this.#page.name));
-  #databaseControls = html("div", "actions", this.#size, this.#picker, this.#add);
+  #databaseControls = html("div", "actions");
   #cluster = html("div", "cluster");
   #connection = html("div", "stack");
   #content = html("div", "content");
@@ -93,57 +80,70 @@ export class Shell {
       "sidebar",
       skip,
       html("div", "brand", logo(), "Ringlite"),
-      html("nav", { "aria-label": "Views" }, ...this.#links),
+      this.#links,
       this.#cluster,
       account,
     );
     const heading = html("div", "heading", this.#title, this.#databaseControls);
     const main = html("main", "", heading, this.#connection, this.#content);
     fill(document.body, html("div", "shell", sidebar, main));
-    addEventListener("hashchange", () => this.#route());
-    monitor.addEventListener("change", () => (this.#view ? this.#showStatus() : this.#route()));
-    this.#route();
+    addEventListener("hashchange", () => this.#route(true));
+    monitor.addEventListener("change", () => this.#route(false));
+    this.#route(true);
   }
 
-  #route() {
-    const { name, parameters } = currentRoute();
-    const page = PAGES.find((other) => other.name === name) ?? OVERVIEW;
-    const names = monitor.report?.databases.map((database) => database.name) ?? [];
-    const fallback = names.includes(this.#database) ? this.#database : (names[0] ?? "");
-    const database = parameters.get("database") ?? fallback;
-    const isNewPage = page !== this.#page;
-    const isSame = !isNewPage && database === this.#database;
-    this.#page = page;
-    this.#database = database;
-    this.#title.textContent = page.title;
-    document.title = `${page.title} · Ringlite`;
-    this.#links.forEach(
-      (link, index) => (link.ariaCurrent = PAGES[index] === page ? "page" : null),
-    );
+  /** @param {boolean} hasNavigated Otherwise only the status has changed. */
+  #route(hasNavigated) {
+    const [target, shown] = [currentTarget(), this.#shown];
+    const { page, database, create } = target;
     this.#showStatus();
-    if (isSame && this.#view) {
-      this.#view.update?.(parameters);
-      return;
+    this.#showPlace(page, database);
+    if (shown?.page === page && shown.database === database && shown.create === create) {
+      if (!hasNavigated) return;
+      if (shown.view.update) return shown.view.update();
     }
     this.#lifetime.abort();
     this.#lifetime = new AbortController();
-    const context = { database, parameters, signal: this.#lifetime.signal };
-    const canShow = CLUSTER_PAGES.includes(page) || names.includes(database);
-    this.#view = canShow ? page.create(context) : null;
-    if (this.#view) fill(this.#content, this.#view.element);
-    else this.#showMissing();
-    if (isNewPage) this.#title.focus();
+    const view = create({ database: database ?? "", signal: this.#lifetime.signal });
+    this.#shown = { ...target, view };
+    if (view.element.isConnected) return;
+    fill(this.#content, view.element);
+    if (!hasNavigated || !shown) return;
+    const search = create === databasesView ? view.element.querySelector("input") : null;
+    this.#title.focus();
+    search?.focus();
   }
 
-  #showMissing() {
-    const add = () => newDatabase(this.#page.name);
-    const create = button("New database", add, { icon: "plus", kind: "primary" });
-    const [title, text] = this.#database
-      ? ["Database not found", `${this.#database} does not exist, or you have no permission in it.`]
-      : ["No databases", "There is none yet, or you have no permission in any."];
-    const element = emptyState("database", title, text, create);
-    element.dataset.key = "missing";
-    patch(this.#content, element);
+  /**
+   * @param {Page} page
+   * @param {string | null} database
+   */
+  #showPlace(page, database) {
+    patch(this.#title, page.title);
+    document.title = [page.title, database, "Ringlite"].filter(Boolean).join(" · ");
+    const links = PAGES.map((other) => {
+      const attributes = {
+        href: linkTo(other.name, { database }),
+        "aria-current": other === page && "page",
+      };
+      return html("a", attributes, icon(other.icon), html("span", "", other.title));
+    });
+    patch(this.#links, ...links);
+    this.#databaseControls.hidden = CLUSTER_PAGES.includes(page);
+    const selected = database !== null && findDatabase(database);
+    const attributes = { class: "button picker", href: linkTo(page.name), title: "All databases" };
+    patch(
+      this.#databaseControls,
+      html("span", "hint", selected && formatBytes(selected.bytes)),
+      html(
+        "a",
+        { ...attributes, hidden: database === null },
+        icon("database"),
+        html("span", "", database),
+        icon("next"),
+      ),
+      iconButton("plus", "New database", newDatabase),
+    );
   }
 
   #showStatus() {
@@ -155,13 +155,5 @@ export class Shell {
       report && html("small", "", `Node ${report.node.id} · version ${report.version}`),
     );
     patch(this.#connection, connectionNotice());
-    const databases = report?.databases ?? [];
-    const selected = databases.find(({ name }) => name === this.#database);
-    this.#databaseControls.hidden = CLUSTER_PAGES.includes(this.#page) || databases.length === 0;
-    patch(this.#size, selected && formatBytes(selected.bytes));
-    const options = databases.map(({ name }) => html("option", { value: name }, name));
-    const prompt = !selected && html("option", { value: "", disabled: true }, "Choose a database");
-    patch(this.#picker, prompt, ...options);
-    if (this.#picker.value !== (selected?.name ?? "")) this.#picker.value = selected?.name ?? "";
   }
 }

@@ -1,7 +1,6 @@
 // Reads the change stream of a database. EventSource cannot send a password, so this uses fetch.
 
 import { RequestError, request, sleep } from "./api.js";
-import { monitor } from "./monitor.js";
 import { decodeBase64 } from "./values.js";
 
 /**
@@ -128,9 +127,6 @@ async function* eventsOf(response) {
 export async function follow(database, position, { onchanges, onconnection }, signal) {
   while (!signal.aborted) {
     try {
-      if (!(await monitor.hasDatabase(database))) {
-        throw new StreamFailure(`the database ${database} does not exist`);
-      }
       const query = new URLSearchParams({ database });
       query.set(position.cursor ? "cursor" : "from", position.cursor || position.from);
       for await (const event of eventsOf(await request(`/db/changes?${query}`, { signal }))) {

@@ -1,7 +1,8 @@
 // SQLite's values, and their exact text in the page and in exports.
 
 /**
- * An INTEGER is a bigint, and a REAL a number. NaN stands for an infinity of unknown sign.
+ * An INTEGER is a bigint, and a REAL a number. NaN stands for an infinity whose sign a leader of
+ * an older version has not sent.
  * @typedef {null | bigint | number | string | Uint8Array} Value
  * @typedef {Value | Excerpt} Cell
  * @typedef {{name: string, type: string | null}} Column
@@ -83,18 +84,27 @@ export function textOf(value) {
 }
 
 /**
- * RFC 4180. Only TEXT is quoted and NULL is an empty field, so that the types stay distinct. TEXT
- * that a spreadsheet would run as a formula gets an apostrophe.
+ * Whether a spreadsheet would run it as a formula.
+ * @param {Value} value
+ */
+export function isFormula(value) {
+  return typeof value === "string" && /^ *[=+\-@\t\r]/.test(value);
+}
+
+/**
+ * RFC 4180. Only TEXT is quoted and NULL is an empty field, so that the types stay distinct. A
+ * formula gets an apostrophe.
  * @param {Rows} result
  */
 export function toCsv({ columns, rows }) {
   /** @param {Value} value */
   const field = (value) => {
     if (typeof value !== "string") return value === null ? "" : textOf(value);
-    return `"${value.replace(/^ *[=+\-@\t\r]/, "'$&").replaceAll('"', '""')}"`;
+    return `"${isFormula(value) ? "'" : ""}${value.replaceAll('"', '""')}"`;
   };
   const lines = [columns.map(({ name }) => name), ...rows];
-  return lines.map((line) => `${line.map(field).join(",")}\r\n`).join("");
+  // Readers skip an empty line.
+  return lines.map((line) => `${line.map(field).join(",") || '""'}\r\n`).join("");
 }
 
 /**

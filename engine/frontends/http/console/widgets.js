@@ -31,6 +31,16 @@ export function iconButton(name, label, onclick) {
 }
 
 /**
+ * @param {string} label
+ * @param {(text: string) => void} onsearch
+ * @param {string} value
+ */
+export function searchField(label, onsearch, value = "") {
+  const attributes = { type: "search", placeholder: label, "aria-label": label, value };
+  return html("input", { ...attributes, oninput: ({ target }) => onsearch(target.value) });
+}
+
+/**
  * Unlike the `disabled` attribute, this lets a button keep the focus. Its listener still runs.
  * @param {HTMLElement} control
  * @param {boolean} isEnabled

@@ -8,16 +8,15 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_protocol::Principal;
 use ringlite_protocol::status::{MemberStatus, NodeStatus};
-use ringlite_replica::request::{Admin, Request};
 use ringlite_runtime::executor;
 use ringlite_types::Result;
 use ringlite_users::{ANYBODY, Permissions};
 use ringlite_wire::{Client, ClientError};
 use serde_json::{Value, json};
 
-use super::operations::{at_leader, authorize, bad_request, leading_shard, respond};
+use super::operations::{authorize, bad_request, respond};
 use super::relay::Forwardable;
-use super::requests::{RequestContext, database_of, json_response};
+use super::requests::{RequestContext, json_response};
 use super::responses::{Response, build_response, plain};
 use super::{Http, probes};
 
@@ -77,9 +76,6 @@ pub(super) async fn serve(
         (&Method::GET, "/console/statements") => statements(http, context).await,
         (&Method::POST, "/console/statements/cancel") => {
             return respond(http, context, cancel_statement(http, context).await);
-        }
-        (&Method::POST, "/console/cancel") => {
-            return respond(http, context, cancel(http, context, request).await);
         }
         _ => return plain(StatusCode::NOT_FOUND, ""),
     };
@@ -151,8 +147,8 @@ async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
     })
 }
 
-/// The running statements and the statement totals of all members, or null without the permission.
-/// A browser may answer a 401 with its own prompt.
+/// The running statements and the statement totals of all members, and the members that have not
+/// responded. It is null without the permission, since a browser may answer a 401 with its prompt.
 async fn statements(http: &Rc<Http>, context: &RequestContext) -> Value {
     let permissions = http.node.shards.users().permissions(context.account, None);
     if !permissions.has(Permissions::OPERATE) {
@@ -162,7 +158,13 @@ async fn statements(http: &Rc<Http>, context: &RequestContext) -> Value {
     status.statement_totals = http.node.shards.report_statement_totals().await;
     status.add_probes(&all_statuses(http, &status, Client::node_status_with_totals).await);
     http.node.shards.restrict(&mut status, context.account);
-    json!({"running": status.running_statements, "totals": status.statement_totals})
+    let is_missing = |it: &&MemberStatus| it.probe.is_none_or(|it| it.applied_index.is_none());
+    let missing = status.first.members.iter().filter(is_missing);
+    json!({
+        "running": status.running_statements,
+        "totals": status.statement_totals,
+        "missing_nodes": Value::from_iter(missing.map(|it| it.id)),
+    })
 }
 
 /// Cancels a statement or a lock holder, on whichever member has it.
@@ -185,24 +187,4 @@ async fn cancel_statement(http: &Rc<Http>, context: &RequestContext) -> Result<R
             "the statement has ended, or its node does not respond",
         ))
     }
-}
-
-/// Cancels the write transaction of a database, as `ringlite cluster cancel` does.
-async fn cancel(
-    http: &Rc<Http>,
-    context: &RequestContext,
-    request: &Forwardable,
-) -> Result<Response> {
-    let database = database_of(&context.parameters);
-    authorize(http, context, Permissions::OPERATE, Some(database))?;
-    let attempt = async || {
-        leading_shard(http, database)?;
-        let (session, name) = (
-            http.batches.dedicated(context.account, database)?,
-            database.into(),
-        );
-        session.send(Request::Admin(Admin::Stop { name })).await?;
-        Ok(plain(StatusCode::OK, ""))
-    };
-    at_leader(http, context, database, request, attempt).await
 }

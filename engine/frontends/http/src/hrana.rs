@@ -146,7 +146,11 @@ async fn try_serve(
     let stateless = Stateless::of(&parsed, key.is_some() || context.tag.is_some()).await;
     let id = match (key, &stateless) {
         (Some(key), Some(it)) if !it.only_selects() => {
-            id_of_key(http, context, key, (database, b"hrana"), request).await
+            let mut form = b"hrana".to_vec();
+            if let Some(rows_max) = context.parameters.rows_max() {
+                form.extend(rows_max.to_le_bytes());
+            }
+            id_of_key(http, context, key, (database, &form[..]), request).await
         }
         (Some(_), None) => return Err(Problem::key_has_no_effect()),
         (_, Some(_)) => WriteId::Automatic,

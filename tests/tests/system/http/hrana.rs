@@ -104,6 +104,31 @@ fn max_rows_stops_queries_but_no_write() {
 }
 
 #[test]
+fn a_truncated_read_conflicts_only_with_a_change_of_the_rows_that_it_has_seen() {
+    let (_directory, _nodes, address) = one_node();
+    let null = Value::Null;
+    let rows = "INSERT INTO t VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0)";
+    let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, a)";
+    run(&address, &null, &[create, rows]);
+    for (changed, code) in [(2, json!("SQLITE_BUSY")), (5, Value::Null)] {
+        // A query that has preceded a write before might take the lock.
+        let select = format!("SELECT id, a AS a{changed} FROM t ORDER BY id");
+        let requests = ["BEGIN", &select].map(execute);
+        let body = json!({"requests": requests}).to_string();
+        let read = ask(&address, "POST", "/v3/pipeline?max_rows=2", &body).json();
+        assert_eq!(read["results"][1]["response"]["result"]["rows_read"], 2);
+        let update = format!("UPDATE t SET a = 1 WHERE id = {changed}");
+        run(&address, &null, &[&update]);
+        let write = [execute("INSERT INTO t (a) VALUES (2)")];
+        let written = post(&address, &read["baton"], &write).json();
+        assert_eq!(written["results"][0]["error"]["code"], code, "{written}");
+        let end = if code.is_null() { "COMMIT" } else { "ROLLBACK" };
+        run(&address, &written["baton"], &[end]);
+    }
+    assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[6]]));
+}
+
+#[test]
 fn an_infinity_has_its_sign_and_a_missing_value_is_explained() {
     let (_directory, _nodes, address) = one_node();
     let requests = ["SELECT 9e999, -9e999", "SELECT ?"].map(execute);

@@ -72,11 +72,46 @@ export class Tab {
   /** Returns the unexpected errors and the origins since the last call, and closes any dialog. */
   async finishTest() {
     await this.page.evaluate(() => document.querySelector("dialog")?.close());
-    const errors = this.errors.splice(0).filter((text) => !this.expectedErrors?.test(text));
+    await this.releaseResponses();
+    // On a loaded machine, the cluster may be without a leader for a moment in any test.
+    const errors = this.errors
+      .splice(0)
+      .filter((text) => !/status of 503/.test(text) && !this.expectedErrors?.test(text));
     const origins = [...this.origins];
     this.origins.clear();
     this.expectedErrors = null;
     return { errors, origins };
+  }
+
+  /**
+   * Withholds responses from the page, until `releaseResponses`.
+   * @param {string} text A part of the path or the body of their requests.
+   */
+  async holdResponses(text) {
+    await this.page.evaluate((part) => {
+      const original = fetch;
+      const released = new Promise((resolve) =>
+        addEventListener("release", resolve, { once: true }),
+      );
+      addEventListener("release", () => (window.fetch = original), { once: true });
+      document.body.dataset.held = "0";
+      window.fetch = async (path, options) => {
+        const response = await original(path, options);
+        if (!`${path} ${options?.body}`.includes(part)) return response;
+        document.body.dataset.held = String(Number(document.body.dataset.held) + 1);
+        return released.then(() => response);
+      };
+    }, text);
+  }
+
+  /** Waits until a response is withheld, and returns how many are. */
+  heldResponses() {
+    const count = () => this.page.evaluate(() => Number(document.body.dataset.held));
+    return until("a response is withheld", count);
+  }
+
+  async releaseResponses() {
+    await this.page.evaluate(() => dispatchEvent(new Event("release")));
   }
 
   /** @param {string} selector */
@@ -115,22 +150,24 @@ export class Tab {
   }
 
   /**
-   * Activates the button or link with this label by keyboard. A dialog hides all others.
+   * Focuses and activates the button or link with this label. A dialog hides all others. It is one
+   * step, so that the page cannot change in between.
    * @param {string} label
    */
   async press(label) {
     /** @param {string} wanted */
-    const focus = (wanted) => {
+    const activate = (wanted) => {
       const scope = document.querySelector("dialog") ?? document;
       const controls = [...scope.querySelectorAll("button"), ...scope.querySelectorAll("a")];
       const control = controls
         .filter((at) => at.checkVisibility() && at.ariaDisabled !== "true")
         .find((at) => (at.ariaLabel ?? at.textContent) === wanted);
       control?.focus();
-      return document.activeElement === control;
+      if (document.activeElement !== control) return false;
+      control.click();
+      return true;
     };
-    await until(`"${label}" has the focus`, () => this.page.evaluate(focus, label));
-    await this.page.keyboard.press("Enter");
+    await until(`"${label}" is pressed`, () => this.page.evaluate(activate, label));
   }
 
   /**

@@ -67,15 +67,19 @@ export async function listen(server) {
 /**
  * Sends a request as another client than the browser.
  * @param {string} path
- * @param {unknown} body
+ * @param {string} method
+ * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export async function post(path, body) {
+export async function send(path, method, body) {
   const options = { ca: readFileSync(cluster.authority), auth: `admin:${PASSWORD}` };
-  const request = https.request(host + path, { ...options, method: "POST" });
+  const request = https.request(host + path, { ...options, method });
   const [response] = await once(request.end(JSON.stringify(body)), "response");
   return json(response);
 }
+
+/** @type {(path: string, body?: unknown) => Promise<any>} */
+export const post = (path, body) => send(path, "POST", body);
 
 /**
  * Runs statements in a transaction, and returns the rows of the first.

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { it } from "node:test";
 
-import { ENDLESS, MARKUP, QUOTED, database, execute, executeIn, tab } from "../fixture.js";
+import { ENDLESS, MARKUP, QUOTED, cluster, database, execute, executeIn, tab } from "../fixture.js";
+
+const CREATE_TABLES = ["a", "b", "c", "d"].map((table) => `CREATE TABLE ${table} (n)`);
 
 /** @param {string} name A database. */
 async function capturedIn(name) {
@@ -17,8 +19,7 @@ async function capturedIn(name) {
  * @param {string} captured
  */
 async function openCapturing(name, captured) {
-  const tables = ["a", "b", "c", "d"].map((table) => `CREATE TABLE ${table} (n)`);
-  await executeIn(name, ...tables, `PRAGMA capture_changes = '${captured}'`);
+  await executeIn(name, ...CREATE_TABLES, `PRAGMA capture_changes = '${captured}'`);
   await tab.visit("changes", { database: name });
   await tab.see(".feed-card .state", "Live");
 }
@@ -98,6 +99,31 @@ async function rejectsConflictingSettings() {
   await tab.see(".empty h2", "Capture is off");
 }
 
+async function sparesAnotherStream() {
+  tab.expectedErrors = /status of 40[04]/;
+  const name = "restarted.db";
+  const turnOn = "PRAGMA capture_changes = 'a'";
+  await openCapturing(name, "a");
+  const replaceDatabase = async () => {
+    cluster.command(["cluster", "drop"], name, "--yes");
+    await executeIn(name, ...CREATE_TABLES, turnOn);
+  };
+  const replaceStream = async () => {
+    await executeIn(name, "PRAGMA capture_changes = OFF");
+    await executeIn(name, turnOn);
+  };
+  for (const replace of [replaceDatabase, replaceStream]) {
+    await tab.press("Turn off");
+    await replace();
+    await tab.press("Turn off");
+    await tab.see("dialog [role=alert]", /^Another client has changed the capture settings/);
+    await tab.press("Close");
+    assert.deepEqual(await capturedIn(name), ["a"]);
+    await tab.visit("overview");
+    await tab.visit("changes", { database: name });
+  }
+}
+
 async function omitsVirtualTables() {
   await executeIn("virtual.db", "CREATE VIRTUAL TABLE search USING fts5(text)");
   await openCapturing("virtual.db", "*");
@@ -169,6 +195,7 @@ export default function register() {
   it("shows changes as they commit, and resumes without gaps", showsChanges);
   it("keeps the tables that another client has added", keepsTheTablesOfOthers);
   it("rejects a choice that would undo another client's", rejectsConflictingSettings);
+  it("does not turn off a stream that it has not shown", sparesAnotherStream);
   it("neither offers nor labels virtual tables as captured", omitsVirtualTables);
   it("keeps its changes across a filter and another view", keepsShownChanges);
   it("captures and shows tables whose names need quotes", capturesNamesThatNeedQuotes);

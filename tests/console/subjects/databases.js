@@ -18,6 +18,23 @@ async function createsDatabasesOnlyOnRequest() {
   await tab.seeAll(".databases a span", ["new.db", database, HOOKED]);
 }
 
+async function opensANewDatabaseDuringAPoll() {
+  await tab.visit("data");
+  await tab.press("New database");
+  await tab.type("dialog input", "polled.db");
+  await tab.holdResponses("/console/status");
+  await tab.heldResponses();
+  const created = tab.page.waitForResponse((response) => response.url().includes("/db/request"));
+  await tab.press("Create");
+  await (await created).text();
+  const firstView = await tab.page.evaluate(async () => {
+    dispatchEvent(new Event("release"));
+    await new Promise((resolve) => addEventListener("hashchange", resolve, { once: true }));
+    return document.querySelector("main")?.textContent ?? "";
+  });
+  assert.doesNotMatch(firstView, /Database not found/);
+}
+
 async function reportsAnExistingName() {
   await tab.visit("data", { database: HOOKED });
   await tab.press("New database");
@@ -80,11 +97,29 @@ async function leavesADroppedDatabaseDropped() {
   assert.match(notice, /^created/, "it did not exist until now");
 }
 
+async function noticesAReplacedDatabase() {
+  tab.expectedErrors = /status of 404/;
+  await executeIn("replaced.db", "CREATE TABLE old (a)");
+  await tab.visit("data", { database: "replaced.db" });
+  await tab.seeAll(".tables .links a", ["old"]);
+  await tab.page.evaluate("Object.defineProperty(document, 'hidden', {value: 1, configurable: 1})");
+  try {
+    cluster.command(["cluster", "drop"], "replaced.db", "--yes");
+    await executeIn("replaced.db", "CREATE TABLE new (a)");
+  } finally {
+    await tab.page.evaluate("delete document.hidden");
+    await tab.page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
+  }
+  await tab.seeAll(".tables .links a", ["new"]);
+}
+
 export default function register() {
   it("creates a database only on request", createsDatabasesOnlyOnRequest);
+  it("opens a new database although an older poll lacks it", opensANewDatabaseDuringAPoll);
   it("reports that a new database exists already", reportsAnExistingName);
   it("searches names, and sorts by number or size", searchesAndSorts);
   it("opens the focused database although the list has changed", opensTheFocusedDatabase);
   it("keeps the database across views, a reload and Back", keepsTheSelectionInTheUrl);
   it("does not create a dropped database again", leavesADroppedDatabaseDropped);
+  it("notices a database that was replaced while it was hidden", noticesAReplacedDatabase);
 }

@@ -1,6 +1,5 @@
 // Failures of nodes, the webhook and the backup. Each test leaves its failure in place.
 
-import assert from "node:assert/strict";
 import { renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { it } from "node:test";
@@ -25,8 +24,14 @@ let [leader, follower] = ["", ""];
 async function namesAHangingNode() {
   await tab.visit("overview");
   await tab.see(".verdict h2", "Healthy");
-  leader = `https://${await tab.texts(".members tr:has(.accent) .member > span")}`;
-  assert.notEqual(leader, host);
+  // The console's node may have won an election since the start.
+  leader = await until("another node leads", async () => {
+    const [address] = await tab.texts(".members tr:has(.accent) .member > span");
+    if (`https://${address}` !== host) return address && `https://${address}`;
+    const [other] = cluster.hosts.filter((at) => at !== host);
+    cluster.command(["cluster", "transfer"], new URL(other).host);
+    return "";
+  });
   [follower] = cluster.hosts.filter((other) => other !== host && other !== leader);
   signalNode(follower, "SIGSTOP");
   await tab.visit("statements");
@@ -34,7 +39,6 @@ async function namesAHangingNode() {
 }
 
 async function recoversWithTheQuorum() {
-  tab.expectedErrors = /status of 503/;
   await cluster.kill(leader);
   await tab.visit("data", { database, table: "items" });
   await tab.see("[role=alert]", /leader/i).finally(() => signalNode(follower, "SIGCONT"));

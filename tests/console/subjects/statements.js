@@ -1,12 +1,13 @@
 // Running statements and transactions, and their cancellation.
 
 import assert from "node:assert/strict";
-import { it } from "node:test";
+import { afterEach, it } from "node:test";
 
-import { ENDLESS, QUOTED, database, execute, post, tab } from "../fixture.js";
+import { until } from "../../clients/js/nodes.js";
+import { ENDLESS, QUOTED, database, execute, post, send, tab } from "../fixture.js";
 
 /**
- * Begins a write transaction as another client, and returns a function that commits it.
+ * Begins a write transaction as another client, and returns a function that runs SQL in it.
  * @param {string} name Its database.
  */
 async function beginIn(name) {
@@ -17,8 +18,17 @@ async function beginIn(name) {
     assert.equal(response.results?.[0].type, "ok", JSON.stringify(response));
     return response.baton;
   };
-  const baton = await run("BEGIN IMMEDIATE");
-  return () => run("COMMIT", baton);
+  let baton = await run("BEGIN IMMEDIATE");
+  return async (sql = "COMMIT") => (baton = await run(sql, baton));
+}
+
+/** What a failed test leaves running would stall the later ones. */
+async function cancelAll() {
+  await until("nothing is running", async () => {
+    const { running } = await send("/console/statements", "GET");
+    for (const { id } of running) await post(`/console/statements/cancel?id=${id}`);
+    return running.length === 0;
+  });
 }
 
 async function cancelsLongTransactions() {
@@ -66,13 +76,41 @@ async function keepsCancelInView() {
   await tab.see(".running td", name);
   for (const width of [1280, 1024]) {
     await tab.page.setViewport({ width, height: 700 });
-    const cancel = await tab.page.$(".running button");
-    assert.ok(await cancel?.isIntersectingViewport({ threshold: 0.99 }), `${width} pixels wide`);
+    await until(`Cancel is in view at ${width} pixels`, async () => {
+      const cancel = await tab.page.$(".running button");
+      return cancel?.isIntersectingViewport({ threshold: 0.99 });
+    });
   }
   await commit();
 }
 
+/**
+ * @param {string} view
+ * @param {string} rows A selector.
+ */
+async function keepsCancelFocused(view, rows) {
+  await tab.visit(view);
+  const commitEarlier = await beginIn(database);
+  await tab.see(rows, /shop\.db/);
+  const runLater = await beginIn("later.db");
+  await tab.see(rows, /later\.db/);
+  await tab.page.focus(`${rows} button[aria-label$='later.db']`);
+  await commitEarlier();
+  await runLater("SELECT 1 AS changed");
+  await tab.see(`${rows}:only-child`, /AS changed/);
+  await tab.page.keyboard.press("Enter");
+  await tab.see("dialog pre", /AS changed/);
+  await runLater("COMMIT");
+}
+
 export default function register() {
+  afterEach(cancelAll);
+  for (const [view, rows] of [
+    ["statements", ".running tbody tr"],
+    ["overview", ".work li"],
+  ]) {
+    it(`keeps Cancel focused while the ${view} view changes`, () => keepsCancelFocused(view, rows));
+  }
   it("cancels a long-running transaction", cancelsLongTransactions);
   it("does not cancel a later transaction than the one shown", sparesALaterTransaction);
   it("lists statements without their values, and cancels one", listsAndCancelsStatements);

@@ -97,6 +97,45 @@ async function filtersAndKeepsTheOrder() {
   assert.deepEqual(await tab.texts("th[aria-sort]"), []);
 }
 
+async function rejectsMoreThanAnExpression() {
+  await openNumbers("guarded", 60);
+  for (const where of [
+    "1) /*",
+    "0) UNION ALL SELECT 777 /*",
+    "0) UNION ALL SELECT n FROM guarded WHERE (1",
+    "0 UNION ALL SELECT 777",
+    "1 /*",
+    "1; COMMIT; DELETE FROM guarded; SELECT 1",
+  ]) {
+    await tab.visit("data", { database: TABLES, table: "guarded", where });
+    await tab.see(".rows [role=alert]", /syntax error|incomplete input|statement/i);
+  }
+  await tab.visit("data", { database: TABLES, table: "guarded", where: "(n > 0) /* ) */ OR ';)'" });
+  await tab.see(".position", "1–50 of 60 rows");
+}
+
+async function pagesFromTheStartAfterASort() {
+  await openNumbers("restarted", 420);
+  await tab.press("Next page");
+  await tab.see(".position", "51–100 of 420 rows");
+  await tab.holdResponses("restarted");
+  await tab.press("n");
+  await tab.press("Next page");
+  await tab.releaseResponses();
+  await tab.see("th[aria-sort=ascending]", "n");
+  await tab.see(".position", "51–100 of 420 rows");
+}
+
+async function checksTheSchemaInTurn() {
+  await openNumbers("watched", 60);
+  await tab.holdResponses("schema_version");
+  await tab.heldResponses();
+  // Each route starts a check, and loads the rows.
+  await tab.visit("data", { database: TABLES, table: "watched", page: "2" });
+  await tab.see(".position", "51–60 of 60 rows");
+  assert.equal(await tab.heldResponses(), 1);
+}
+
 async function followsTheSchema() {
   await executeIn(TABLES, "CREATE TABLE earlier (a)");
   await tab.visit("data", { database: TABLES, table: "later" });
@@ -147,6 +186,9 @@ export default function register() {
   it("jumps to any page, and loses no quick click", jumpsToPages);
   it("shows the last page if its own is gone", returnsToTheLastPage);
   it("filters rows, keeps a sort across a reload, and removes it", filtersAndKeepsTheOrder);
+  it("rejects a filter that is more than one expression", rejectsMoreThanAnExpression);
+  it("pages from the start while a new order loads", pagesFromTheStartAfterASort);
+  it("runs one schema check at a time", checksTheSchemaInTurn);
   it("shows tables and columns that another client creates", followsTheSchema);
   it("shows a long TEXT beyond a NUL", showsTextAfterANul);
   it("shortens large values, and reads more of one on request", showsLargeValues);

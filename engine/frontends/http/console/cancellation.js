@@ -29,8 +29,11 @@ async function cancel(statement) {
 
 /** @param {Running} statement */
 export function cancelButton(statement) {
-  const control = button("Cancel", () => cancel(statement), { icon: "stop" });
-  control.dataset.key = `${statement.id} ${nounOf(statement)} ${statement.sql}`;
+  // `patch` keeps the first listener, but updates the attribute.
+  const onclick = () => cancel(JSON.parse(control.dataset.statement ?? ""));
+  const control = button("Cancel", onclick, { icon: "stop" });
+  control.dataset.key = String(statement.id);
+  control.dataset.statement = JSON.stringify(statement);
   control.ariaLabel = `Cancel the ${nounOf(statement)} in ${statement.database}`;
   return control;
 }

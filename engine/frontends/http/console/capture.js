@@ -1,6 +1,7 @@
 // Changes the capture settings, without undoing what other clients have changed in the meantime.
 
 import { html } from "./dom.js";
+import { CHANGES_TABLE, SETTINGS_QUERY } from "./schema.js";
 import { canCapture, capturedNames, isCaptured, readSchema } from "./schema.js";
 import { runWriting } from "./sql.js";
 import { quoteName, quoteText, visibleName } from "./syntax.js";
@@ -45,24 +46,32 @@ function merge(shown, chosen, current) {
 }
 
 /**
- * Writes the settings unless the schema has changed, and returns whether it has written them.
+ * Writes the settings unless they or the schema have changed, and returns whether it has.
  * @param {string} database
  * @param {Schema} schema
  * @param {Scope} scope
  */
-async function writeIfCurrent(database, { version }, scope) {
+async function writeIfCurrent(database, { version, capture }, scope) {
   const value = Array.isArray(scope)
     ? scope.map(quoteName).join(", ")
     : { all: "*", off: "OFF" }[scope];
+  // The version alone could be that of a new database with the same name.
+  const hasSettings = capture
+    ? `(${SETTINGS_QUERY}) = ${quoteText(capture.row ?? "")}`
+    : `NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = '${CHANGES_TABLE}')`;
+  const isCurrent = `schema_version = ${version} AND ${hasSettings}`;
   const { error } = await runWriting(database, [
     // IMMEDIATE would need the permission `write`.
     "BEGIN",
     // Outside triggers, SQL has no assertion. An empty string is not JSON.
-    `SELECT json(iif(schema_version = ${version}, '0', '')) FROM pragma_schema_version`,
+    `SELECT json(iif(${isCurrent}, '0', '')) FROM pragma_schema_version`,
     `PRAGMA capture_changes = ${quoteText(value)}`,
     "COMMIT",
   ]);
-  if (error && !error.message.includes("malformed JSON")) throw new Error(error.message);
+  const causes = ["malformed JSON", `no such table: ${CHANGES_TABLE}`];
+  if (error && !causes.some((cause) => error.message.includes(cause))) {
+    throw new Error(error.message);
+  }
   return !error;
 }
 
@@ -75,6 +84,9 @@ async function save(database, shown, chosen) {
   try {
     let current = shown;
     for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
+      if (shown.capture && shown.capture.nonce !== current.capture?.nonce) {
+        throw new Error(current.capture?.error ?? CONFLICT);
+      }
       const scope = merge(scopeOf(shown), chosen, scopeOf(current));
       if (await writeIfCurrent(database, current, scope)) return;
       current = await readSchema(database);

@@ -35,7 +35,9 @@ async function createDatabase(database) {
   // The node reports each database that it creates, except the default one.
   const isNew = database === "main.db" ? !wasListed : notice !== undefined;
   if (!isNew) throw new Error(`a database named ${database} already exists`);
+  // The first may join a poll that began before the creation.
   await monitor.refresh();
+  if (!findDatabase(database)) await monitor.refresh();
 }
 
 /** Creates a database, and opens it in the current view. */

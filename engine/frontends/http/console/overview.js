@@ -112,7 +112,8 @@ function workItem({ database, what = "transaction", stage, seconds, written_byte
   ];
   const title = html("strong", "", `${capitalize(what)} in ${database}`);
   const text = html("div", "", title, html("span", "", details.filter(Boolean).join(" · ")));
-  return html("li", "", html("span", "spinner"), text, holder && cancelButton(holder));
+  const attributes = { "data-key": holder && String(holder.id) };
+  return html("li", attributes, html("span", "spinner"), text, holder && cancelButton(holder));
 }
 
 /**

@@ -53,11 +53,25 @@ function fromClause({ table, where }) {
 }
 
 /**
+ * Also checks the condition, which may come from a link. Only a single expression is valid both
+ * without parentheses, where it can close none, and within them, where it can add no clause.
  * @param {Source} source
  * @param {AbortSignal} signal
  */
+async function readColumns(source, signal) {
+  const { database, table, where } = source;
+  const bare = where ? [`SELECT 1 FROM ${quoteName(table)} WHERE ${where}\nLIMIT 0`] : [];
+  const queries = [...bare, `SELECT * ${fromClause(source)} LIMIT 0`];
+  return (await read(database, queries, signal, 0))[bare.length].columns;
+}
+
+/**
+ * @param {Source} source One that `readPage` has accepted.
+ * @param {AbortSignal} signal
+ */
 export async function countRows(source, signal) {
-  const [{ rows }] = await read(source.database, [`SELECT count(*) ${fromClause(source)}`], signal);
+  const query = `SELECT count(*) ${fromClause(source)}`;
+  const [{ rows }] = await read(source.database, [query], signal, 1);
   return Number(rows[0][0]);
 }
 
@@ -68,7 +82,7 @@ export async function countRows(source, signal) {
  */
 export async function readPage(source, { order, offset, count }, signal) {
   const [{ database, table }, from] = [source, fromClause(source)];
-  const [{ columns }] = await read(database, [`SELECT * ${from} LIMIT 0`], signal);
+  const columns = await readColumns(source, signal);
   const names = columns.map(({ name }) => `${quoteName(table)}.${quoteName(name)}`);
   const key = names[columns.findIndex(({ name }) => name === order?.column)];
   const sorted = key ? `ORDER BY ${key} ${order?.isDescending ? "DESC" : ""}` : "";
@@ -80,7 +94,8 @@ export async function readPage(source, { order, offset, count }, signal) {
     const list = names.map((name, index) =>
       shortened(name, index === long ? EXCERPT_LENGTH_MAX + 1 : START_LENGTH),
     );
-    const [{ rows }] = await read(database, [`SELECT ${list} ${from} ${sorted} ${limit}`], signal);
+    const query = `SELECT ${list} ${from} ${sorted} ${limit}`;
+    const [{ rows }] = await read(database, [query], signal, count);
     return rows.map((row) => row.map(decodeCell));
   };
   const rows = await select(`LIMIT ${count} OFFSET ${offset}`);

@@ -61,5 +61,9 @@ export function pager(noun, onpage) {
     show(page, shown.length, rows.length);
     return shown;
   };
-  return { element: html("div", "pager", position, controls), show, slice };
+  /** @param {number} page The one that is loading, from which the next click counts. */
+  const expect = (page) => {
+    wanted = page;
+  };
+  return { element: html("div", "pager", position, controls), show, slice, expect };
 }

@@ -3,7 +3,7 @@
 import { RequestError } from "./api.js";
 import { html, patch } from "./dom.js";
 import { compareNames, messageOf } from "./format.js";
-import { monitor } from "./monitor.js";
+import { POLL_TIMEOUT_MS, monitor } from "./monitor.js";
 import { read } from "./sql.js";
 import { errorNotice } from "./widgets.js";
 
@@ -13,6 +13,7 @@ import { errorNotice } from "./widgets.js";
  * @typedef {object} Capture
  * @property {string[] | null} tables Null for all, and unknown if there is an error.
  * @property {number} [nonce] It changes when capture is turned off and on.
+ * @property {string} [row] The stored text of these settings.
  * @property {string} [error]
  *
  * @typedef {object} Schema
@@ -21,7 +22,8 @@ import { errorNotice } from "./widgets.js";
  * @property {Capture | null} capture Null if it is off.
  */
 
-const CHANGES_TABLE = "_ringlite_changes";
+export const CHANGES_TABLE = "_ringlite_changes";
+export const SETTINGS_QUERY = `SELECT CAST(data AS TEXT) FROM ${CHANGES_TABLE} WHERE id = 0`;
 const VERSION = "PRAGMA schema_version";
 
 /**
@@ -40,9 +42,9 @@ export async function readSchema(database, signal) {
   const tables = all.filter(({ name }) => name !== CHANGES_TABLE);
   if (tables.length === all.length) return { version, tables, capture: null };
   try {
-    const settings = `SELECT CAST(data AS TEXT) FROM ${CHANGES_TABLE} WHERE id = 0`;
-    const [result] = await read(database, [settings], signal);
-    return { version, tables, capture: JSON.parse(String(result.rows[0][0])) };
+    const [result] = await read(database, [SETTINGS_QUERY], signal);
+    const row = String(result.rows[0][0]);
+    return { version, tables, capture: { ...JSON.parse(row), row } };
   } catch (error) {
     if (signal?.aborted || error instanceof RequestError) throw error;
     // A user without `read` may still see the schema.
@@ -51,18 +53,23 @@ export async function readSchema(database, signal) {
 }
 
 /**
- * Reports the schema now, after each change, and after each failure, until the signal is aborted.
+ * Reports the schema now, and after each change, failure or pause, until the signal is aborted.
  * @param {string} database
  * @param {AbortSignal} signal
  * @param {(schema: Schema) => void} onschema
- * @returns `problem` shows the current failure, and `check` looks for a change immediately.
+ * @returns `problem` shows the current failure, and `check` queues a check for a change.
  */
 export function watchSchema(database, signal, onschema) {
   const problem = html("div", "stack");
   /** @type {bigint | null} */
   let version = null;
   const isCurrent = async () => (await read(database, [VERSION], signal))[0].rows[0][0] === version;
-  const check = async () => {
+  // While the tab does not poll, a new database with the same name may reach the same version.
+  let comparedAt = 0;
+  document.addEventListener("visibilitychange", () => (comparedAt = 0), { signal });
+  const compare = async () => {
+    if (Date.now() - comparedAt > POLL_TIMEOUT_MS) version = null;
+    comparedAt = Date.now();
     try {
       if (version !== null && (await isCurrent())) return;
       const schema = await readSchema(database, signal);
@@ -75,6 +82,8 @@ export function watchSchema(database, signal, onschema) {
       patch(problem, errorNotice(error));
     }
   };
+  let latest = Promise.resolve();
+  const check = () => (latest = latest.then(compare));
   monitor.repeat(check, signal);
   return { problem, check };
 }

@@ -133,10 +133,11 @@ export async function runWriting(database, statements, options = {}) {
  * @param {string} database
  * @param {string[]} queries
  * @param {AbortSignal} [signal]
+ * @param {number} [rowsMax]
  */
-export async function read(database, queries, signal) {
+export async function read(database, queries, signal, rowsMax) {
   // A view can retry, so it reports a lost quorum early.
-  const outcome = await runReadOnly(database, queries, { signal, timeout: "2s" });
+  const outcome = await runReadOnly(database, queries, { signal, rowsMax, timeout: "2s" });
   if (!outcome || outcome.error) throw new Error(outcome?.error?.message ?? "not a query");
   return outcome.results;
 }

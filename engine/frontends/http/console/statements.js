@@ -70,7 +70,8 @@ function runningTable({ running, missing_nodes }) {
   }
   const times = ["For", "Write lock"].map((text) => numeric("th", text));
   const headings = ["Statement", "Database", "User", "Node", "State", ...times, "Action"];
-  return table("Running statements", headings, running.map(runningRow), "running");
+  const keys = running.map(({ id }) => String(id));
+  return table("Running statements", headings, running.map(runningRow), "running", keys);
 }
 
 /** @param {Total} total */

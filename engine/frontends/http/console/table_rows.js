@@ -98,6 +98,7 @@ export class RowsPanel {
     const signal = AbortSignal.any([this.#signal, this.#loads.signal]);
     const source = { ...this.#table, where: parameter("where") ?? "" };
     const [order, page] = [currentOrder(), currentPage()];
+    this.#pager.expect(page);
     // The extra row shows whether there is another page.
     const range = { order, offset: (page - 1) * PAGE_ROWS, count: PAGE_ROWS + 1 };
     this.#content.ariaBusy = "true";

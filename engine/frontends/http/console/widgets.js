@@ -127,17 +127,18 @@ export function sqlBlock(sql) {
  * @param {Child[]} headings Header cells, or their text.
  * @param {Child[][]} rows Cells, or their content.
  * @param {string} kind
+ * @param {string[]} keys Those of the rows, for `patch`.
  */
-export function table(label, headings, rows, kind = "") {
-  /** @type {(tag: "th" | "td", cells: Child[]) => HTMLElement} */
-  const row = (tag, cells) => {
+export function table(label, headings, rows, kind = "", keys = []) {
+  /** @type {(tag: "th" | "td", cells: Child[], key?: string) => HTMLElement} */
+  const row = (tag, cells, key) => {
     const wrapped = cells.map((at) =>
       at instanceof HTMLTableCellElement ? at : html(tag, "", at),
     );
-    return html("tr", "", ...wrapped);
+    return html("tr", { "data-key": key }, ...wrapped);
   };
   const head = html("thead", "", row("th", headings));
-  const body = html("tbody", "", ...rows.map((cells) => row("td", cells)));
+  const body = html("tbody", "", ...rows.map((cells, index) => row("td", cells, keys[index])));
   const attributes = { class: "scroller", tabindex: "0", role: "group", "aria-label": label };
   return html("div", attributes, html("table", kind, head, body));
 }

@@ -21,7 +21,7 @@ INDEX = Path("docs/README.md")
 COMMAND_LINE = Path("docs/reference/command-line.md")
 PROJECT_PAGES = [Path(name) for name in ("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")]
 # Browsers show these as they are.
-ASSET_SUFFIXES = {".html", ".json", ".png", ".svg"}
+ASSET_SUFFIXES = {".html", ".json", ".jsonl", ".png"}
 # The first two alternatives skip code, which has no links.
 LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`]*`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)]*)?\)")
 START_SECONDS_MAX = 60
@@ -77,7 +77,7 @@ def navigation() -> Iterator[str]:
                 yield "- [All commands and options](commands.md)"
                 yield "- [API references](references.md)"
     pages = (it for it in files_below(Path("docs")) if it.suffix == ".md")
-    if missing := [str(it) for it in pages if it not in seen and "benchmarks" not in it.parts]:
+    if missing := [str(it) for it in pages if it not in seen]:
         sys.exit(f"add these pages to {INDEX}: {', '.join(missing)}")
 
 
@@ -175,7 +175,7 @@ def fetch_openapi(ringlite: str) -> bytes:
 
 def main(ringlite: str, directory: Path) -> None:
     book, summary = Book(directory), list(navigation())
-    for path in [Path("README.md"), INDEX, *PROJECT_PAGES, *files_below(Path("docs/benchmarks"))]:
+    for path in [Path("README.md"), INDEX, *PROJECT_PAGES]:
         book.add(path)
     book.write_page(Path("references.md"), REFERENCES)
     commands = "\n".join(describe_commands(ringlite, []))

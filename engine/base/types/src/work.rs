@@ -259,8 +259,8 @@ pub struct Batch {
     pub is_chain: bool,
     /// Whether its reply is that of one statement: the first error, or the sum of the changes.
     pub is_series: bool,
-    /// The counts to continue from, for a session's new client.
-    pub counts: Option<SessionCounts>,
+    /// The counts to continue from, for a session's new client. The box keeps requests small.
+    pub counts: Option<Box<SessionCounts>>,
     /// Whether they are a request of rqlite's API. It starts as a new session, and a statement
     /// fails if it depends on state from before the request, or creates any for later ones.
     pub is_standalone: bool,

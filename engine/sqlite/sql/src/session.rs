@@ -219,7 +219,7 @@ impl SqlSession {
         if let Work::Batch(batch) = &mut work
             && let Some(counts) = batch.counts.take()
         {
-            self.set_counts(counts);
+            self.set_counts(*counts);
         }
         if work.may_have_write_id() {
             if let Err(error) = self.end_query() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ringlite_router::{BatchResults, only_selects};
 use ringlite_sql::memory::BatchMemory;
 use ringlite_syntax::statement_kind::StatementKind;
-use ringlite_types::{Batch, BatchUse, Error, SessionCounts, StatementResult};
+use ringlite_types::{Batch, BatchUse, Error, StatementResult};
 
 use super::execution::{Answer, done};
 use super::prepared::{Outcome, Prepared, Scope};
@@ -73,7 +73,7 @@ impl Stateless {
     /// Its batch, and the memory of that batch's results.
     pub(super) fn batch(&self, request_bytes: usize) -> (Batch, Arc<BatchMemory>) {
         let (mut batch, memory) = self.steps[0].batch(request_bytes);
-        batch.counts = Some(SessionCounts::default());
+        batch.counts = Some(Box::default());
         match self.commit {
             Some(commit) => {
                 let inner = self.steps[1..commit].iter();

@@ -73,7 +73,7 @@ impl StreamSession {
         batch.keeps_transaction = true;
         let was_replaceable = self.is_replaceable();
         loop {
-            batch.counts = (!self.has_sent_counts).then_some(self.counts);
+            batch.counts = (!self.has_sent_counts).then(|| Box::new(self.counts));
             let is_new = self.open(runner).await?;
             let Some((session, _)) = &self.open else {
                 unreachable!("it was just opened");

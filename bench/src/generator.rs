@@ -128,7 +128,7 @@ impl Load {
             }
         };
         future::or(work, async {
-            _ = Timer::at(window.end + RESPONSE_TIMEOUT).await
+            Timer::at(window.end + RESPONSE_TIMEOUT).await;
         })
         .await;
         // Operations that are still due have waited at least until now.

@@ -17,11 +17,14 @@ use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const LIMIT: Duration = Duration::from_secs(60);
-const SCHEMA: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY type, name";
+/// Dumps omit the table of idempotency keys.
+const SCHEMA: &str = "SELECT type, name, tbl_name, sql FROM sqlite_schema
+    WHERE tbl_name != 'sqlite_ringlite_keys' ORDER BY type, name";
 /// Changes of each database that they are followed by.
 const CHANGES: [&str; 2] = [
     "CREATE TABLE later (a PRIMARY KEY, b); INSERT INTO later VALUES ('é', x'00'), (1, NULL)",
-    "UPDATE later SET b = (SELECT count(*) FROM sqlite_schema); INSERT INTO later VALUES (2, 0.5)",
+    "UPDATE later SET b = (SELECT count(*) FROM sqlite_schema WHERE name NOT LIKE 'sqlite%');
+     INSERT INTO later VALUES (2, 0.5)",
 ];
 
 /// What each database has to hold, by its name, in plain SQLite.

@@ -50,6 +50,29 @@ fn of_two_shards_that_were_killed() {
     open_those_of_all_versions("two-shards-killed.tar.gz");
 }
 
+/// `make.sh` has sent this request. From format level 11 on, its key is in the database.
+#[test]
+fn an_idempotency_key_still_holds() {
+    for archive in ["stopped.tar.gz", "killed.tar.gz"] {
+        let directory = unpacked(&testdata().join("c6e6e167").join(archive));
+        let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &directory.path().join("data"), 0);
+        node.wait_until_it_serves().unwrap();
+        let mut client = open(&node, "main.db");
+        client.execute("UPDATE person SET height = 2", &[]).unwrap();
+        let url = format!("http://{}/db/execute?database=main.db", node.address());
+        for (key, height) in [("main.db", 2.0), ("another", 1.8)] {
+            let mut curl = Command::new("curl");
+            curl.args(["--silent", "--fail", "--noproxy", "*", &url])
+                .args(["--header", &format!("Idempotency-Key: {key}")])
+                .args(["--data", r#"["UPDATE person SET height = 1.8"]"#]);
+            let response = process::run(&mut curl, b"", LIMIT).succeeded();
+            assert!(response.contains(r#""rows_affected":3"#), "{response}");
+            let found = client.query("SELECT DISTINCT height FROM person", &[]);
+            assert_eq!(found.unwrap().rows, [[Value::Real(height)]], "{key}");
+        }
+    }
+}
+
 /// One user and the large transaction are only in the log. `make.sh` has what was written.
 #[test]
 fn with_users_and_a_large_transaction() {
@@ -97,9 +120,12 @@ fn check_users(keys: &Path) {
     node.stop().unwrap();
 }
 
+fn testdata() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata")
+}
+
 fn versions() -> Vec<PathBuf> {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
-    let paths = fs::read_dir(all)
+    let paths = fs::read_dir(testdata())
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let versions: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
@@ -269,9 +295,9 @@ fn what_a_newer_version_has_written_is_refused_and_left_as_it_is() {
             fs::write(path, bytes).unwrap();
         }),
     ];
-    let archive = "testdata/ee7340a/two-shards-killed.tar.gz";
+    let archive = "ee7340a/two-shards-killed.tar.gz";
     for (words, change) in changes {
-        let directory = unpacked(&Path::new(env!("CARGO_MANIFEST_DIR")).join(archive));
+        let directory = unpacked(&testdata().join(archive));
         let data = directory.path().join("data");
         change(&data);
         let before = files_in(&data.join("shard-1"));

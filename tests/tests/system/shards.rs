@@ -338,6 +338,23 @@ fn spread_leaders_are_found_by_clients() {
     }
 }
 
+/// `backup --all` copies what this list has.
+#[test]
+fn the_first_leader_lists_new_databases_of_a_shard_that_it_follows() {
+    let directory = directory();
+    let nodes = grown(directory.path(), 3, &["--shards", "2", "--spread"]);
+    wait_for_leaders(&nodes, |leaders| leaders[0] != leaders[1]);
+    let names = (0..).map(|number| format!("{number}.db"));
+    for name in names.filter(|name| shard_of(name, SHARDS) == 1).take(20) {
+        let mut first_leader = nodes.leader();
+        persist(&nodes.addresses(), &name, |_| Ok(()));
+        let listed = first_leader.databases().unwrap();
+        let is_listed = listed.iter().any(|it| it.name == name);
+        let has_stepped_down = || nodes.leader().address() != first_leader.address();
+        assert!(is_listed || has_stepped_down(), "{name}");
+    }
+}
+
 #[test]
 fn nodes_with_other_numbers_of_shards_are_refused() {
     let directory = directory();

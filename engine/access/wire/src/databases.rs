@@ -92,7 +92,8 @@ impl Client {
         }
     }
 
-    /// Lists the databases that the node has applied. Ringlite only.
+    /// Lists the databases that the node has applied. The leader lists those of the whole cluster,
+    /// also in shards that it does not lead. Ringlite only.
     ///
     /// # Errors
     /// Connection and server errors.

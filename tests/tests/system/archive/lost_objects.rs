@@ -93,13 +93,7 @@ fn all_other_databases_are_restored() {
         site.directory.path().join("all").as_path(),
         &["--restore-from", &site.url],
     );
-    // The second shard may start to serve after the first one.
-    wait_until("both shards list their databases", || {
-        let listed = restored.leader().databases().unwrap();
-        (listed.len() == 4)
-            .then_some(())
-            .ok_or(format!("{listed:?}"))
-    });
+    assert_eq!(restored.leader().databases().unwrap().len(), 4);
     wait_for_warning(&restored, "has omitted databases", true);
     std::fs::remove_file(restored.nodes[0].data.join("not-restored")).unwrap();
     wait_for_warning(&restored, "has omitted databases", false);

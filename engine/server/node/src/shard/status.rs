@@ -18,7 +18,7 @@ use super::handles::{ShardHandle, Shards};
 use super::snapshots::Sent;
 use crate::replica_status;
 
-/// How long the other shards may take to adopt a membership change.
+/// How long the other shards may take to start, to catch up, or to adopt a membership change.
 const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
 const ALIGN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -82,6 +82,35 @@ impl Shards {
             }
         }
         responses
+    }
+
+    /// The databases of all shards. Clients take the list of the first shard's leader for that of
+    /// the cluster, so that node first catches up in the other shards.
+    ///
+    /// # Errors
+    /// A shard has not started or caught up in time.
+    pub(crate) async fn databases(&self) -> Result<Vec<DatabaseEntry>, Error> {
+        let deadline = Instant::now() + ALIGN_TIME_MAX;
+        loop {
+            match self.try_databases().await {
+                Err(_) if Instant::now() < deadline => executor::sleep(ALIGN_POLL_INTERVAL).await,
+                listed => return listed,
+            }
+        }
+    }
+
+    async fn try_databases(&self) -> Result<Vec<DatabaseEntry>, Error> {
+        let shards = self.all().ok_or(Error::Stopped)?;
+        if shards[0].readers.leadership().is_serving() {
+            for shard in &shards[1..] {
+                shard.catch_up(None).await?;
+            }
+        }
+        let mut databases = Vec::new();
+        for shard in shards {
+            databases.extend(query(&shard.commands, ShardCommand::Databases).await?);
+        }
+        Ok(databases)
     }
 
     /// Waits until all shards have committed the first one's members and roles. Only then may a

@@ -10,7 +10,6 @@ use ringlite_vfs::PageSize;
 
 use super::{ClientConnection, ShardRequest};
 use crate::shard::backup::Backup;
-use crate::shard::commands::ShardCommand;
 
 impl ClientConnection {
     /// Serves a request about databases. Returns any other request.
@@ -28,7 +27,10 @@ impl ClientConnection {
                 return Ok(None);
             }
             Request::Databases => {
-                let response = Response::Databases(self.databases().await);
+                let response = match self.databases().await {
+                    Ok(databases) => Response::Databases(databases),
+                    Err(error) => Response::of_reply(Err(error)),
+                };
                 self.write(response).await?;
                 return Ok(None);
             }
@@ -64,22 +66,14 @@ impl ClientConnection {
     }
 
     /// The databases of all shards in which the caller has a permission, sorted by name.
-    async fn databases(&self) -> Vec<DatabaseEntry> {
-        let mut all = match self.shard.place().count {
-            1 => self.shard.databases(),
-            _ => self
-                .gateway
-                .shards
-                .query(ShardCommand::Databases)
-                .await
-                .concat(),
-        };
+    async fn databases(&self) -> Result<Vec<DatabaseEntry>, Error> {
+        let mut all = self.gateway.shards.databases().await?;
         let users = self.gateway.shards.users();
         all.retain(|at| {
             users.permissions(self.caller.account, Some(&at.name)) != Permissions::NONE
         });
         all.sort_by(|a, b| a.name.cmp(&b.name));
-        all
+        Ok(all)
     }
 
     /// Streams a backup, one chunk per message. The next chunk is read once the previous one is

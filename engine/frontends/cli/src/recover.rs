@@ -67,7 +67,13 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
     let has_backup = ringlite_archive::has_had_destination(&args.directory);
     let question = "Keep the backup's destination? Decline if this is a test on a copy.";
     let keeps_backup = args.keep_backup || has_backup && !args.yes && confirms(question)?;
-    predecessors::keep_backups(&args.directory, &[])?;
+    // It comes first, because a recovery that is complete cannot be repeated.
+    let mut kept = Vec::new();
+    if keeps_backup {
+        kept = predecessors::load(&args.directory);
+        kept.push(forced[0].cluster());
+    }
+    predecessors::keep_backups(&args.directory, &kept)?;
     ForcedRecovery::apply_all(forced, |place, done| {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
@@ -78,9 +84,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), FatalError> {
             done.kept.display()
         ));
     })?;
-    if keeps_backup {
-        predecessors::keep_backups(&args.directory, &predecessors::load(&args.directory))?;
-    } else if has_backup {
+    if has_backup && !keeps_backup {
         tell(format_args!(
             "it will NOT back up to the old cluster's destination: use another --backup-to, or run \
              the `ringlite archive assign` that its status shows"

@@ -237,6 +237,11 @@ impl ForcedRecovery {
         }
     }
 
+    /// The cluster that the node leaves, as [`predecessors`] identifies it.
+    pub fn cluster(&self) -> u64 {
+        self.identity.cluster.unwrap_or(0) as u64
+    }
+
     /// The node's id, and the ids of the members that will be removed.
     pub fn members(&self) -> (u64, Vec<u64>) {
         let node = self.identity.node;

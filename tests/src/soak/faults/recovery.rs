@@ -64,7 +64,8 @@ fn recover_with_interruptions(fault: &mut Injection<'_>, machine: &Machine) {
     let world = fault.world;
     let command = || -> Command {
         let mut command = world.command();
-        command.arg("recover").arg(machine.data()).arg("--yes");
+        command.arg("recover").arg(machine.data());
+        command.args(["--yes", "--keep-backup"]);
         command
     };
     for _ in 0..fault.random.u8(..4) {

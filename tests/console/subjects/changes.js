@@ -79,6 +79,38 @@ async function keepsTheTablesOfOthers() {
   assert.deepEqual(await capturedIn("merged.db"), ["a", "b", "c"]);
 }
 
+async function keepsATableThatIsNew() {
+  await openCapturing("grown.db", "*");
+  await tab.press("Choose tables");
+  await toggle("All tables, also new ones");
+  await toggle("d");
+  await executeIn("grown.db", "CREATE TABLE e (n)");
+  await tab.press("Save");
+  await tab.see(".section-title strong", /c/);
+  assert.deepEqual(await capturedIn("grown.db"), ["a", "b", "c", "e"]);
+}
+
+async function showsANewStreamFromItsStart() {
+  tab.expectedErrors = /status of 4(00|10)/;
+  await openCapturing("again.db", "a");
+  await executeIn("again.db", "PRAGMA capture_changes = OFF");
+  await executeIn("again.db", "PRAGMA capture_changes = 'b'", "INSERT INTO b VALUES (7)");
+  await tab.see(".feed .fields", /n7$/);
+}
+
+async function disconnectsWhileHidden() {
+  await openCapturing("hidden.db", "*");
+  const front = await tab.page.browser().newPage();
+  try {
+    await tab.see(".feed-card .state", "Connecting");
+    await executeIn("hidden.db", "INSERT INTO a VALUES (1)");
+  } finally {
+    await front.close();
+    await tab.page.bringToFront();
+  }
+  await tab.seeAll(".feed strong", ["a"]);
+}
+
 async function rejectsConflictingSettings() {
   await openCapturing("conflict.db", "a");
   for (const [open, accept, other, expected] of /** @type {const} */ ([
@@ -194,6 +226,9 @@ async function capturesNamesThatNeedQuotes() {
 export default function register() {
   it("shows changes as they commit, and resumes without gaps", showsChanges);
   it("keeps the tables that another client has added", keepsTheTablesOfOthers);
+  it("keeps a table that another client has created", keepsATableThatIsNew);
+  it("shows a new stream from its start", showsANewStreamFromItsStart);
+  it("disconnects in a hidden tab, and resumes without a gap", disconnectsWhileHidden);
   it("rejects a choice that would undo another client's", rejectsConflictingSettings);
   it("does not turn off a stream that it has not shown", sparesAnotherStream);
   it("neither offers nor labels virtual tables as captured", omitsVirtualTables);

@@ -3,7 +3,16 @@
 import assert from "node:assert/strict";
 import { beforeEach, it } from "node:test";
 
-import { ENDLESS, HOOKED, database, directory, execute, tab } from "../fixture.js";
+import {
+  ENDLESS,
+  HOOKED,
+  cluster,
+  database,
+  directory,
+  execute,
+  executeIn,
+  tab,
+} from "../fixture.js";
 
 async function exportsExactValues() {
   await tab.run(`SELECT 9223372036854775807 AS a, 1.0 AS a, 0.1 + 0.2 AS "b,""", -9e999 AS c,
@@ -117,6 +126,25 @@ async function confirmsWrites() {
   assert.equal(await count(), 100);
 }
 
+async function confirmsOnlyForTheShownDatabase() {
+  tab.expectedErrors = /status of 404/;
+  const name = "replaced.db";
+  const create = () => executeIn(name, "CREATE TABLE t AS SELECT 1");
+  await create();
+  await tab.visit("sql", { database: name });
+  await tab.run("DELETE FROM t");
+  await tab.see("dialog h2", "Run and write?");
+  cluster.command(["cluster", "drop"], name, "--yes");
+  await create();
+  await tab.press("Run and write");
+  await tab.see(".output", /has dropped or replaced/);
+  await tab.run("DELETE FROM t");
+  await tab.see("dialog h2", "Run and write?");
+  await tab.visit("sql", { database });
+  await tab.see(".output", "Nothing was changed.");
+  assert.deepEqual(await executeIn(name, "SELECT * FROM t"), [[1]]);
+}
+
 async function cancelsStatements() {
   await tab.run(`${ENDLESS} SELECT count(*) FROM n`);
   await tab.press("Cancel");
@@ -138,5 +166,6 @@ export default function register() {
   it("explains a parameter without a value", explainsAMissingParameter);
   it("shows plans and errors, and recalls statements", explainsAndRecalls);
   it("writes only after a confirmation", confirmsWrites);
+  it("writes only to the database that it has shown", confirmsOnlyForTheShownDatabase);
   it("cancels by its button, and by Escape outside the text area", cancelsStatements);
 }

@@ -180,6 +180,16 @@ async function showsLargeValues() {
   await tab.press("Close");
 }
 
+async function showsNoValueOfAnotherRow() {
+  const rows = "VALUES (printf('a%.300c', 'x')), (printf('b%.300c', 'x'))";
+  await executeIn(TABLES, "CREATE TABLE notes (body)", `INSERT INTO notes ${rows}`);
+  await tab.visit("data", { database: TABLES, table: "notes" });
+  await tab.see(".grid td", /bxxx/);
+  await executeIn(TABLES, "DELETE FROM notes WHERE rowid = 1");
+  await tab.page.click(".grid button.value");
+  await tab.see("dialog [role=alert]", /row has changed/);
+}
+
 export default function register() {
   it("pages through and sorts rows, and shows their schema", pagesThroughRows);
   it("shows markup in names and values as text", showsMarkupAsText);
@@ -192,4 +202,5 @@ export default function register() {
   it("shows tables and columns that another client creates", followsTheSchema);
   it("shows a long TEXT beyond a NUL", showsTextAfterANul);
   it("shortens large values, and reads more of one on request", showsLargeValues);
+  it("does not read more of another row's value", showsNoValueOfAnotherRow);
 }

@@ -46,6 +46,18 @@ function merge(shown, chosen, current) {
 }
 
 /**
+ * Adds the tables that "All tables" has captured since the dialog was opened.
+ * @param {Scope} chosen
+ * @param {Schema} shown
+ * @param {Schema} current
+ */
+function withNewTables(chosen, shown, current) {
+  if (scopeOf(shown) !== "all" || !Array.isArray(chosen)) return chosen;
+  const offered = shown.tables.map(({ name }) => name);
+  return [...chosen, ...capturedNames(current).filter((name) => !offered.includes(name))];
+}
+
+/**
  * Writes the settings unless they or the schema have changed, and returns whether it has.
  * @param {string} database
  * @param {Schema} schema
@@ -87,7 +99,7 @@ async function save(database, shown, chosen) {
       if (shown.capture && shown.capture.nonce !== current.capture?.nonce) {
         throw new Error(current.capture?.error ?? CONFLICT);
       }
-      const scope = merge(scopeOf(shown), chosen, scopeOf(current));
+      const scope = merge(scopeOf(shown), withNewTables(chosen, shown, current), scopeOf(current));
       if (await writeIfCurrent(database, current, scope)) return;
       current = await readSchema(database);
     }

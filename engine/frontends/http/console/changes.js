@@ -29,6 +29,8 @@ export function changesView({ database, signal }) {
   const [content, scope] = [html("div", "stack", loading()), html("strong")];
   /** @type {Schema} The one that is shown. */
   let schema;
+  /** @type {string | null} */
+  let shownStream = null;
   /** @param {typeof chooseTables} dialog */
   const configure = (dialog) => async () => {
     await dialog(database, schema);
@@ -48,11 +50,14 @@ export function changesView({ database, signal }) {
   const render = () => {
     const { capture } = schema;
     const stream = `${database} ${capture?.nonce}`;
+    // A stream that has begun while this view was open is shown from its first change.
+    const from = shownStream !== null && shownStream !== stream ? "oldest" : "now";
+    shownStream = stream;
     if (last?.stream !== stream) closeFeed();
     if (!capture) return off.isConnected || fill(content, off);
     if (capture.error) return fill(content, errorNotice(capture.error));
     patch(scope, shorten(capture.tables?.map(visibleName).join(", ") ?? "all tables", 200));
-    last ??= { stream, feed: new Feed(database) };
+    last ??= { stream, feed: new Feed(database, from) };
     last.feed.show(signal, capturedNames(schema), restart);
     if (!content.contains(last.feed.element)) fill(content, settings, last.feed.element);
   };

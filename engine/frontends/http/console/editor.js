@@ -1,9 +1,11 @@
 // The SQL editor.
 
 import { RequestError } from "./api.js";
+import { findDatabase } from "./databases.js";
 import { fill, html } from "./dom.js";
 import { formatClock, formatCount, messageOf, shorten } from "./format.js";
 import { historyCard } from "./history.js";
+import { monitor } from "./monitor.js";
 import { outcomeElements } from "./results.js";
 import { linkTo, parameter } from "./routes.js";
 import { runReadOnly, runWriting } from "./sql.js";
@@ -21,11 +23,15 @@ const ROW_LIMITS = [1_000, 10_000, Infinity];
  * @param {string} database
  * @param {string[]} statements
  */
-function confirmWrite(database, statements) {
+async function confirmWrite(database, statements) {
+  const shown = findDatabase(database)?.id;
   const text = html("p", "", "This SQL can change ", html("strong", "", database), ". ");
   text.append("There is no undo.");
   const sql = sqlBlock(shorten(statements.map((statement) => `${statement};`).join("\n"), 20_000));
-  return showDialog("Run and write?", [text, sql], { accept: "Run and write" });
+  if (!(await showDialog("Run and write?", [text, sql], { accept: "Run and write" }))) return false;
+  await monitor.refresh();
+  if (findDatabase(database)?.id === shown) return true;
+  throw new Error(`another client has dropped or replaced ${database}, so nothing was changed`);
 }
 
 /**

@@ -26,7 +26,7 @@ const STARTS = [
 export class Feed {
   #database;
   #replace = () => {};
-  #position = { from: "now", cursor: "" };
+  #position;
   /** @type {AbortSignal | null} That of the view which shows it. */
   #view = null;
   /** @type {AbortController | null} Null while paused. */
@@ -53,10 +53,14 @@ export class Feed {
     },
   });
 
-  /** @param {string} database */
-  constructor(database) {
+  /**
+   * @param {string} database
+   * @param {string} from One of `STARTS`.
+   */
+  constructor(database, from) {
     this.#database = database;
-    const start = segmented("Start of the stream", STARTS, "now", (from) => this.#restart(from));
+    this.#position = { from: from, cursor: "" };
+    const start = segmented("Start of the stream", STARTS, from, (other) => this.#restart(other));
     const controls = html("div", "actions", this.#filter, start, this.#toggle);
     const header = html("header", "", this.#state, this.#counter, controls);
     const content = [this.#problem, this.#waiting, this.#list];
@@ -82,12 +86,14 @@ export class Feed {
     if (view === this.#view) return;
     this.#view = view;
     this.#rebuild();
-    if (this.#connection) this.#connect();
+    const resume = () => this.#connection && this.#connect();
+    document.addEventListener("visibilitychange", resume, { signal: view });
+    resume();
   }
 
   /** Disconnects for good. */
   close() {
-    this.#connection?.abort();
+    this.#pause("Stopped");
   }
 
   /** @param {string} from */
@@ -118,6 +124,8 @@ export class Feed {
     this.#connection = new AbortController();
     const signal = AbortSignal.any([this.#view ?? AbortSignal.abort(), this.#connection.signal]);
     this.#showState("Connecting");
+    // A browser opens only six connections to a node, for all of its tabs together.
+    if (document.hidden) return;
     fill(this.#problem);
     /** @param {Change[]} changes */
     const onchanges = (changes) => {

@@ -62,7 +62,7 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {Address} node
  * @property {string} version
  * @property {string} verdict
- * @property {{name: string, bytes: number}[]} databases
+ * @property {{id: number, name: string, bytes: number}[]} databases
  * @property {NodeStatus & Shard} status
  *
  * @typedef {Map<string, {count: number, sum_us: number}>} Totals By stage.

@@ -114,6 +114,8 @@ export async function readPage(source, { order, offset, count }, signal) {
 
 /** @type {(one: Cell, other: Cell) => boolean} */
 function isSameCell(one, other) {
-  if (one instanceof Excerpt) return other instanceof Excerpt && one.bytes === other.bytes;
-  return String(one) === String(other);
+  /** @param {Cell} cell */
+  const summary = (cell) =>
+    cell instanceof Excerpt ? `${cell.bytes} ${cell.start.slice(0, START_LENGTH)}` : String(cell);
+  return summary(one) === summary(other);
 }

@@ -53,12 +53,10 @@ function currentTarget() {
   const { name, parameters } = currentRoute();
   const page = PAGES.find((other) => other.name === name) ?? OVERVIEW;
   const database = parameters.get("database");
-  let { create } = page;
-  if (!CLUSTER_PAGES.includes(page)) {
-    if (database === null) create = databasesView;
-    else if (!findDatabase(database)) create = missingDatabaseView;
-  }
-  return { page, database, create };
+  if (CLUSTER_PAGES.includes(page)) return { page, database, create: page.create };
+  if (database === null) return { page, database, create: databasesView };
+  const id = findDatabase(database)?.id;
+  return { page, database, id, create: id === undefined ? missingDatabaseView : page.create };
 }
 
 export class Shell {
@@ -87,7 +85,11 @@ export class Shell {
     const heading = html("div", "heading", this.#title, this.#databaseControls);
     const main = html("main", "", heading, this.#connection, this.#content);
     fill(document.body, html("div", "shell", sidebar, main));
-    addEventListener("hashchange", () => this.#route(true));
+    addEventListener("hashchange", () => {
+      // It would act on what is no longer shown.
+      for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+      this.#route(true);
+    });
     monitor.addEventListener("change", () => this.#route(false));
     this.#route(true);
   }
@@ -95,10 +97,10 @@ export class Shell {
   /** @param {boolean} hasNavigated Otherwise only the status has changed. */
   #route(hasNavigated) {
     const [target, shown] = [currentTarget(), this.#shown];
-    const { page, database, create } = target;
+    const { page, database, id, create } = target;
     this.#showStatus();
     this.#showPlace(page, database);
-    if (shown?.page === page && shown.database === database && shown.create === create) {
+    if (shown?.page === page && shown.database === database && shown.id === id) {
       if (!hasNavigated) return;
       if (shown.view.update) return shown.view.update();
     }

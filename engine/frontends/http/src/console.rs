@@ -137,7 +137,7 @@ async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
     });
     let databases = databases
         .iter()
-        .map(|it| json!({"name": it.name, "bytes": it.page_size * it.page_count}));
+        .map(|it| json!({"id": it.id, "name": it.name, "bytes": it.page_size * it.page_count}));
     json!({
         "node": {"id": id, "address": http.node.address},
         "version": env!("CARGO_PKG_VERSION"),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use ringlite_protocol::backup_head::BackupHead;
 use ringlite_router::SourceFile;
 use ringlite_wire::{Client, ClientError, ClientOptions};
+use rusqlite::ffi::{SQLITE_IOERR, SQLITE_NOTFOUND};
 use tempfile::TempPath;
 
 use super::output::report;
@@ -126,8 +127,15 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
         (Some(database), Some(file), _) => back_up(&mut client, database, file, args.local),
         (.., Some(directory)) => {
             create_directory(directory)?;
-            let mut names = client.databases()?.into_iter().map(|it| it.name);
-            names.try_for_each(|it| back_up(&mut client, &it, &directory.join(&it), args.local))
+            for name in client.databases()?.into_iter().map(|it| it.name) {
+                match back_up(&mut client, &name, &directory.join(&name), args.local) {
+                    Err(ClientError::Failure { code, .. }) if code == SQLITE_NOTFOUND as u64 => {
+                        report(format_args!("{name}: skipped, because it has been dropped"));
+                    }
+                    copied => copied?,
+                }
+            }
+            Ok(())
         }
         _ => unreachable!("the arguments require a destination"),
     }
@@ -237,7 +245,7 @@ fn temporary_copy(file: &Path) -> io::Result<Option<TempPath>> {
 /// Whether the node has changed its role meanwhile, so that another attempt may well succeed.
 fn is_worth_repeating(error: &ClientError) -> bool {
     let was_given_up = matches!(error, ClientError::Failure { code, .. }
-        if *code == rusqlite::ffi::SQLITE_IOERR as u64);
+        if *code == SQLITE_IOERR as u64);
     error.is_not_leader()
         || error.is_outcome_unknown()
         || error.is_connection_lost()

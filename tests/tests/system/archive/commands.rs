@@ -74,6 +74,31 @@ fn all_databases_are_written_to_files() {
 }
 
 #[test]
+fn a_copy_of_all_databases_skips_one_that_is_dropped_meanwhile() {
+    let site = Site::new();
+    let nodes = Nodes::start(PROGRAM, &site.path("nodes"), &[]);
+    let mut client = nodes.leader();
+    let rows = "CREATE TABLE t AS SELECT zeroblob(20000000)";
+    client.open("a").unwrap();
+    client.execute(rows, &[]).unwrap();
+    for name in ["b", "c"] {
+        client.create_database(name, 512).unwrap();
+    }
+    let copies = site.path("copies");
+    let arguments = ["backup", &nodes.addresses()[0], "--all", text(&copies)];
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| ringlite(&arguments));
+        // The command has the list by then.
+        while !copies.join("a.partial").exists() && !backup.is_finished() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        client.drop_database("b").unwrap();
+        backup.join().unwrap().succeeded();
+    });
+    assert!(copies.join("c").exists());
+}
+
+#[test]
 fn the_age_and_failures_are_in_the_metrics() {
     let site = Site::new();
     let nodes = site.start("nodes", 1, &[]);

@@ -34,6 +34,10 @@ fn a_spare_knows_the_format_level_and_the_members() {
     }
     assert_eq!(values(spare, "SELECT count(*) FROM t"), json!([[1]]));
     assert_eq!(ask(spare, "GET", "/db/watch", "").status, 503);
+    let copy = ask(spare, "GET", "/db/backup?noleader", "");
+    assert!(copy.text().contains("is a spare"), "{copy:?}");
+    let listed = ringlite::Client::connect_to(spare).unwrap().databases();
+    assert!(listed.unwrap_err().to_string().contains("is a spare"));
     let members = ask(spare, "GET", "/nodes?nonvoters&ver=2", "").json();
     assert_eq!(members["nodes"].as_array().unwrap().len(), 3, "{members}");
 }

@@ -92,7 +92,9 @@ impl Backup {
     /// Starts a backup of a database. On the leader, it has every write that was acknowledged
     /// before the call. With `local`, it has the state that this node has applied.
     pub(crate) async fn begin(shard: Rc<Shard>, name: &str, local: bool) -> Result<Self> {
-        if !local {
+        if local {
+            shard.readers.check_caught_up()?;
+        } else {
             let session = shard.new_session();
             let confirm = Request::Admin(Admin::Confirm);
             shard

@@ -116,6 +116,16 @@ impl Readers {
         self.leadership.leader().is_some() && !self.lags()
     }
 
+    /// Fails if this node's databases must not be taken for those of the cluster. Without a leader
+    /// they may be all that is left, so then it fails only if the node has nothing.
+    pub(crate) fn check_caught_up(&self) -> Result<()> {
+        let is_outdated = self.leadership.leader().is_some() && self.freshness.is_outdated();
+        if !self.leadership.is_serving() && (is_outdated || !self.has_applied(1)) {
+            return Err(Error::busy(BusyReason::NotCaughtUp));
+        }
+        Ok(())
+    }
+
     /// Fails with [`Error::TooStale`] if this node's data can be older than `limit`.
     pub fn check_freshness(&self, limit: Option<Duration>) -> Result<()> {
         match limit {

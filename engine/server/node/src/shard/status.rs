@@ -88,7 +88,7 @@ impl Shards {
     /// the cluster, so that node first catches up in the other shards.
     ///
     /// # Errors
-    /// A shard has not started or caught up in time.
+    /// The node is a spare, or a shard has not started or caught up in time.
     pub(crate) async fn databases(&self) -> Result<Vec<DatabaseEntry>, Error> {
         let deadline = Instant::now() + ALIGN_TIME_MAX;
         loop {
@@ -108,6 +108,7 @@ impl Shards {
         }
         let mut databases = Vec::new();
         for shard in shards {
+            shard.readers.check_caught_up()?;
             databases.extend(query(&shard.commands, ShardCommand::Databases).await?);
         }
         Ok(databases)

@@ -4,8 +4,8 @@
 //! member that catches up gets both. A message counts from the moment it arrived, but only once the
 //! node has applied everything that it then knew to be committed.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use ringlite_protocol::read_level::milliseconds;
@@ -23,6 +23,8 @@ pub(super) struct Freshness {
     /// When the last message that counts arrived. A reader that sees this time must also see the
     /// data that was applied before it was stored.
     current_at: AtomicU64,
+    /// Whether the last message came from a leader that sends this node no log.
+    is_without_log: AtomicBool,
     /// The highest commit index that a leader has reported.
     commit: AtomicU64,
     /// The oldest message that does not count yet, and the index that it waits for.
@@ -36,6 +38,7 @@ impl Freshness {
             base: Instant::now(),
             received_at: AtomicU64::new(NEVER),
             current_at: AtomicU64::new(NEVER),
+            is_without_log: AtomicBool::new(false),
             commit: AtomicU64::new(0),
             pending_at: AtomicU64::new(NEVER),
             pending_index: AtomicU64::new(0),
@@ -50,6 +53,7 @@ impl Freshness {
             u64::try_from(at).unwrap_or(u64::MAX).max(1)
         };
         self.received_at.store(nanoseconds(at), Relaxed);
+        self.is_without_log.store(commit == 0, Relaxed);
         if commit == 0 {
             return;
         }
@@ -81,6 +85,14 @@ impl Freshness {
         }
     }
 
+    /// Whether the node has heard a leader, and is a spare or has never been up to date. A member
+    /// that has only fallen behind is neither.
+    pub(super) fn is_outdated(&self) -> bool {
+        let is_new = self.current_at.load(Relaxed) == NEVER;
+        let is_spare = self.is_without_log.load(Relaxed) && self.lags();
+        self.received_at.load(Relaxed) != NEVER && (is_new || is_spare)
+    }
+
     /// Fails with [`Error::TooStale`] if the data can be older than `limit`.
     pub(super) fn check(&self, limit: Duration) -> Result<()> {
         let age_ms = match self.current_at.load(Acquire) {
@@ -107,6 +119,23 @@ mod tests {
         assert!(freshness.lags());
         freshness.heard(at(10), None, 5, 5);
         assert!(!freshness.lags());
+    }
+
+    #[test]
+    fn a_spare_and_a_new_member_are_outdated_but_not_a_slow_one() {
+        let freshness = Freshness::new();
+        assert!(!freshness.is_outdated());
+        for (second, commit, applied, is_outdated) in [
+            (1, 9, 5, true),
+            (2, 9, 9, false),
+            (5, 20, 9, false),
+            (6, 20, 20, false),
+            (9, 0, 20, true),
+        ] {
+            let at = freshness.base + Duration::from_secs(second);
+            freshness.heard(at, None, commit, applied);
+            assert_eq!(freshness.is_outdated(), is_outdated, "{second}");
+        }
     }
 
     #[test]

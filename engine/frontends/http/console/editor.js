@@ -29,7 +29,10 @@ async function confirmWrite(database, statements) {
   text.append("There is no undo.");
   const sql = sqlBlock(shorten(statements.map((statement) => `${statement};`).join("\n"), 20_000));
   if (!(await showDialog("Run and write?", [text, sql], { accept: "Run and write" }))) return false;
+  // The first may only join a poll that began earlier.
   await monitor.refresh();
+  await monitor.refresh();
+  if (monitor.error) throw monitor.error;
   if (findDatabase(database)?.id === shown) return true;
   throw new Error(`another client has dropped or replaced ${database}, so nothing was changed`);
 }

@@ -134,7 +134,7 @@ table! {
     62 DigestsRunning "too many digests are being computed",
     63 Restores "too many restores are running",
     64 Transfers "too many loads and backups are running",
-    65 NotCaughtUp "this node is a spare, or has not caught up since it started: ask another node",
+    65 NotCaughtUp "this node is a spare, or has yet to catch up: ask another node",
     // Membership.
     80 MemberChangesPending "too many pending membership changes",
     81 LeadershipTransfer "a leadership transfer is already in progress",

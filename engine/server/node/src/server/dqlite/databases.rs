@@ -106,11 +106,14 @@ impl ClientConnection {
     /// Sends a backup as dqlite does: one message with the main file and an empty WAL. The message
     /// is never in memory as a whole.
     async fn dump(&mut self, name: &str) -> std::io::Result<()> {
-        let Ok(mut backup) = Backup::begin(Rc::clone(&self.shard), name, true).await else {
-            let message = "database does not exists";
-            return self
-                .write(Response::failure(FailureCode::NoDatabase, message))
-                .await;
+        let mut backup = match Backup::begin(Rc::clone(&self.shard), name, true).await {
+            Ok(backup) => backup,
+            Err(error) if error.code() == rusqlite::ffi::SQLITE_NOTFOUND => {
+                let missing =
+                    Response::failure(FailureCode::NoDatabase, "database does not exists");
+                return self.write(missing).await;
+            }
+            Err(error) => return self.write(Response::of_reply(Err(error))).await,
         };
         let (before, after) = match dump_around(name, backup.head().bytes()) {
             Ok(around) => around,

@@ -85,12 +85,12 @@ impl Freshness {
         }
     }
 
-    /// Whether the node has heard a leader, and is a spare or has never been up to date. A member
-    /// that has only fallen behind is neither.
+    /// Whether the node has heard a leader, and has never been up to date or gets no log: it is a
+    /// spare, or waits for a snapshot.
     pub(super) fn is_outdated(&self) -> bool {
         let is_new = self.current_at.load(Relaxed) == NEVER;
-        let is_spare = self.is_without_log.load(Relaxed) && self.lags();
-        self.received_at.load(Relaxed) != NEVER && (is_new || is_spare)
+        let is_left_out = self.is_without_log.load(Relaxed) && self.lags();
+        self.received_at.load(Relaxed) != NEVER && (is_new || is_left_out)
     }
 
     /// Fails with [`Error::TooStale`] if the data can be older than `limit`.

@@ -111,6 +111,32 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
     assert_eq!(site.value("main.db", Some(late), FLAG), "b");
 }
 
+/// `main.db` is in the first shard, and `a.db` in the second.
+#[test]
+fn an_assignment_also_resumes_a_shard_that_is_idle() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &["--shards", "2"]);
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "a.db", &fill(1));
+    std::fs::rename(&site.url, site.path("unmounted")).unwrap();
+    set_flag(&nodes, "b");
+    assign(&site, &wait_for_error(&nodes, "is missing"));
+    site.assert_current(&nodes, "main.db");
+    site.assert_current(&nodes, "a.db");
+}
+
+#[test]
+fn an_emptied_destination_gets_new_full_copies() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(5));
+    for name in ["databases", "shard-0.manifest"] {
+        std::fs::rename(Path::new(&site.url).join(name), site.path(name)).unwrap();
+    }
+    set_flag(&nodes, "b");
+    site.assert_current(&nodes, "main.db");
+}
+
 #[test]
 fn a_recovered_cluster_starts_new_timelines_if_it_is_told_to_keep_the_backup() {
     let site = Site::new();

@@ -295,7 +295,7 @@ impl<'a> Claimant<'a> {
             Err(error) => return Err(error),
         };
         self.check_is_free()?;
-        let newest = Manifest::newest_file(store, shard.number, shard.shards)?;
+        let [oldest, newest] = Manifest::file_moments(store, shard.number, shard.shards)?;
         let mut version = None;
         if is_encrypted {
             store.delete(&key)?;
@@ -312,8 +312,11 @@ impl<'a> Claimant<'a> {
             store.describe(&key),
             if is_corrupt { "corrupt" } else { "missing" },
         );
-        // Another writer would have left newer files.
-        let is_current = |it: &Manifest| Moment(0) < newest && newest <= it.newest.max(attempted);
+        // An emptied destination has at most this node's uncommitted uploads, and another writer
+        // would have left newer files.
+        let is_current = |it: &Manifest| {
+            Moment(0) < oldest && oldest <= it.newest && newest <= it.newest.max(attempted)
+        };
         if let Some(written) = shard.last_written().filter(|it| is_current(it)) {
             error!("{key} is {problem}: writing it again");
             return Ok((Manifest::clone(&written), version));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,8 @@ pub(super) struct Context {
     /// The uptime at the node's start. The age counts from here while no stored state is known.
     pub(super) started: Duration,
     is_cancelled: AtomicBool,
+    /// How often this node has claimed the manifest of any shard.
+    pub(super) claim_count: AtomicU64,
     /// For each shard that this node is responsible for, how complete its backup is.
     progress: Mutex<BTreeMap<u32, Progress>>,
     errors: Mutex<BTreeMap<(u32, Task), String>>,
@@ -78,6 +80,7 @@ impl Context {
             scratch,
             started,
             is_cancelled: AtomicBool::new(false),
+            claim_count: AtomicU64::new(0),
             progress: Mutex::default(),
             errors: Mutex::default(),
         }
@@ -242,6 +245,7 @@ impl<'a> ShardBackup<'a> {
         let mut claimed = lock(&self.claimed);
         *claimed = None;
         *claimed = Some(self.swap(manifest, version)?);
+        self.context.claim_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 

@@ -4,6 +4,7 @@
 //! database, and then commits them together in the manifest. No pin is held during a request.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -72,6 +73,8 @@ pub(super) struct Writer<'a> {
     attempted: Moment,
     /// Whether the store has failed in the last round. No pages are read until it responds.
     has_store_failed: bool,
+    /// The node's number of claims at the start of the last round.
+    claim_count: u64,
     /// Whether the node is stopping, so that this round is the last.
     is_last_round: bool,
 }
@@ -93,6 +96,7 @@ impl<'a> Writer<'a> {
             spool: None,
             attempted: Moment(0),
             has_store_failed: false,
+            claim_count: 0,
             is_last_round: false,
         }
     }
@@ -155,7 +159,13 @@ impl<'a> Writer<'a> {
 
     /// Returns the uptime up to which the backup is complete, if this node writes it.
     fn round(&mut self) -> Result<Option<Duration>> {
-        if std::mem::take(&mut self.has_store_failed) && self.shard.manifest().is_some() {
+        // What made another shard claim again may have changed this manifest too, which an idle
+        // shard would not notice.
+        let count = self.shard.context.claim_count.load(Ordering::Relaxed);
+        let has_claims =
+            std::mem::replace(&mut self.claim_count, count) != count && !self.is_last_round;
+        let has_doubts = std::mem::take(&mut self.has_store_failed) || has_claims;
+        if has_doubts && self.shard.manifest().is_some() {
             self.shard.check_claim()?;
         }
         // The other nodes may have stopped first, and a claim needs a leader.

@@ -90,12 +90,26 @@ async function keepsATableThatIsNew() {
   assert.deepEqual(await capturedIn("grown.db"), ["a", "b", "c", "e"]);
 }
 
+async function keepsATableThatIsRebuilt() {
+  await openCapturing("rebuilt.db", "a, d");
+  await tab.press("Choose tables");
+  await toggle("c");
+  await executeIn("rebuilt.db", "DROP TABLE d");
+  await tab.press("Save");
+  await tab.see(".section-title strong", /c/);
+  assert.deepEqual(await capturedIn("rebuilt.db"), ["a", "c", "d"]);
+}
+
 async function showsANewStreamFromItsStart() {
-  tab.expectedErrors = /status of 4(00|10)/;
+  tab.expectedErrors = /status of 4(00|04|10)/;
   await openCapturing("again.db", "a");
   await executeIn("again.db", "PRAGMA capture_changes = OFF");
   await executeIn("again.db", "PRAGMA capture_changes = 'b'", "INSERT INTO b VALUES (7)");
   await tab.see(".feed .fields", /n7$/);
+  cluster.command(["cluster", "drop"], "again.db", "--yes");
+  const turnOn = "PRAGMA capture_changes = 'b'";
+  await executeIn("again.db", ...CREATE_TABLES, turnOn, "INSERT INTO b VALUES (8)");
+  await tab.see(".feed .fields", /n8$/);
 }
 
 async function disconnectsWhileHidden() {
@@ -227,6 +241,7 @@ export default function register() {
   it("shows changes as they commit, and resumes without gaps", showsChanges);
   it("keeps the tables that another client has added", keepsTheTablesOfOthers);
   it("keeps a table that another client has created", keepsATableThatIsNew);
+  it("keeps a table that another client is rebuilding", keepsATableThatIsRebuilt);
   it("shows a new stream from its start", showsANewStreamFromItsStart);
   it("disconnects in a hidden tab, and resumes without a gap", disconnectsWhileHidden);
   it("rejects a choice that would undo another client's", rejectsConflictingSettings);

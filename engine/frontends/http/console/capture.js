@@ -2,7 +2,7 @@
 
 import { html } from "./dom.js";
 import { CHANGES_TABLE, SETTINGS_QUERY } from "./schema.js";
-import { canCapture, capturedNames, isCaptured, readSchema } from "./schema.js";
+import { canCapture, capturedNames, readSchema } from "./schema.js";
 import { runWriting } from "./sql.js";
 import { quoteName, quoteText, visibleName } from "./syntax.js";
 import { showDialog, showError } from "./widgets.js";
@@ -115,9 +115,10 @@ async function save(database, shown, chosen) {
  * @param {Schema} schema
  */
 export async function chooseTables(database, schema) {
-  const tables = schema.tables.filter(canCapture);
-  const boxes = tables.map((at) =>
-    html("input", { type: "checkbox", value: at.name, checked: isCaptured(schema, at) }),
+  const captured = capturedNames(schema);
+  const existing = schema.tables.filter(canCapture).map(({ name }) => name);
+  const boxes = [...new Set([...existing, ...captured])].map((name) =>
+    html("input", { type: "checkbox", value: name, checked: captured.includes(name) }),
   );
   const chosen = () => boxes.filter((box) => box.checked).map((box) => box.value);
   const onchange = () => {

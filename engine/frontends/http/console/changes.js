@@ -15,6 +15,8 @@ import { button, emptyState, errorNotice, loading } from "./widgets.js";
 
 /** @type {{stream: string, feed: Feed} | null} It keeps its changes while another view is shown. */
 let last = null;
+/** @type {{database: string, stream: string} | null} The same, but also while capture is off. */
+let shown = null;
 
 function closeFeed() {
   last?.feed.close();
@@ -29,8 +31,6 @@ export function changesView({ database, signal }) {
   const [content, scope] = [html("div", "stack", loading()), html("strong")];
   /** @type {Schema} The one that is shown. */
   let schema;
-  /** @type {string | null} */
-  let shownStream = null;
   /** @param {typeof chooseTables} dialog */
   const configure = (dialog) => async () => {
     await dialog(database, schema);
@@ -50,9 +50,9 @@ export function changesView({ database, signal }) {
   const render = () => {
     const { capture } = schema;
     const stream = `${database} ${capture?.nonce}`;
-    // A stream that has begun while this view was open is shown from its first change.
-    const from = shownStream !== null && shownStream !== stream ? "oldest" : "now";
-    shownStream = stream;
+    // A stream that has replaced the one that was shown begins with its first change.
+    const from = shown?.database === database && shown.stream !== stream ? "oldest" : "now";
+    shown = { database, stream };
     if (last?.stream !== stream) closeFeed();
     if (!capture) return off.isConnected || fill(content, off);
     if (capture.error) return fill(content, errorNotice(capture.error));

@@ -99,12 +99,21 @@ export function canCapture({ type }) {
  */
 export function isCaptured({ capture }, table) {
   if (!capture || !canCapture(table)) return false;
-  /** @param {string} text SQLite ignores the case of ASCII letters only. */
-  const folded = (text) => text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
   return capture.tables?.some((other) => folded(other) === folded(table.name)) ?? true;
 }
 
-/** @param {Schema} schema */
+/** @param {string} name SQLite ignores the case of ASCII letters only. */
+function folded(name) {
+  return name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+}
+
+/**
+ * It includes listed tables that do not exist at the moment, as during a rebuild.
+ * @param {Schema} schema
+ */
 export function capturedNames(schema) {
-  return schema.tables.filter((table) => isCaptured(schema, table)).map(({ name }) => name);
+  const names = schema.tables.filter((table) => isCaptured(schema, table)).map(({ name }) => name);
+  const existing = names.map(folded);
+  const absent = schema.capture?.tables?.filter((name) => !existing.includes(folded(name)));
+  return [...names, ...(absent ?? [])];
 }

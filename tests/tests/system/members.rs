@@ -260,6 +260,8 @@ fn a_node_that_is_removed_is_told_and_serves_no_longer() {
         client
             .query_at(ReadLevel::LOCAL, "d", "SELECT 1")
             .unwrap_err(),
+        client.databases().unwrap_err(),
+        (client.stream_backup("d", true, |_| Ok(()), |_, _| {})).unwrap_err(),
     ] {
         assert!(error.is_not_leader(), "{error}");
         assert!(

@@ -127,18 +127,28 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
         (Some(database), Some(file), _) => back_up(&mut client, database, file, args.local),
         (.., Some(directory)) => {
             create_directory(directory)?;
-            for name in client.databases()?.into_iter().map(|it| it.name) {
-                match back_up(&mut client, &name, &directory.join(&name), args.local) {
-                    Err(ClientError::Failure { code, .. }) if code == SQLITE_NOTFOUND as u64 => {
-                        report(format_args!("{name}: skipped, because it has been dropped"));
-                    }
-                    copied => copied?,
-                }
-            }
-            Ok(())
+            back_up_all(&mut client, directory, args.local)
         }
         _ => unreachable!("the arguments require a destination"),
     }
+}
+
+/// A database that the node cannot deliver fails the command only after the others are copied.
+fn back_up_all(client: &mut Client, directory: &Path, local: bool) -> Result<(), ClientError> {
+    let mut outcome = Ok(());
+    for name in client.databases()?.into_iter().map(|it| it.name) {
+        match back_up(client, &name, &directory.join(&name), local) {
+            Err(ClientError::Failure { code, .. }) if code == SQLITE_NOTFOUND as u64 => {
+                report(format_args!("{name} is skipped, because it was dropped"));
+            }
+            Err(error @ ClientError::Failure { .. }) => {
+                report(format_args!("{name} is not copied: {error}"));
+                outcome = Err(error);
+            }
+            copied => copied?,
+        }
+    }
+    outcome
 }
 
 /// Creates a directory for backups, which only its owner can read, unless it exists.

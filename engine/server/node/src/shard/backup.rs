@@ -93,6 +93,7 @@ impl Backup {
     /// before the call. With `local`, it has the state that this node has applied.
     pub(crate) async fn begin(shard: Rc<Shard>, name: &str, local: bool) -> Result<Self> {
         if local {
+            shard.check_is_member()?;
             shard.readers.check_caught_up()?;
         } else {
             let session = shard.new_session();

@@ -73,11 +73,17 @@ impl Shard {
         read.await.map(|(rows, _memory)| Reply::Rows(rows))
     }
 
-    /// Opens a database for readers on other threads.
-    pub fn read_database(&self, name: &str) -> Result<Arc<ReadDatabase>> {
+    /// Fails if this node was removed from the cluster, so that its data no longer changes.
+    pub(crate) fn check_is_member(&self) -> Result<()> {
         if self.with_replica(Replica::is_removed) {
             return Err(Error::Removed);
         }
+        Ok(())
+    }
+
+    /// Opens a database for readers on other threads.
+    pub fn read_database(&self, name: &str) -> Result<Arc<ReadDatabase>> {
+        self.check_is_member()?;
         if let Some(known) = self.readers.find(name) {
             return Ok(known);
         }

@@ -67,6 +67,7 @@ impl ClientConnection {
 
     /// The databases of all shards in which the caller has a permission, sorted by name.
     async fn databases(&self) -> Result<Vec<DatabaseEntry>, Error> {
+        self.shard.check_is_member()?;
         let mut all = self.gateway.shards.databases().await?;
         let users = self.gateway.shards.users();
         all.retain(|at| {

@@ -154,15 +154,15 @@ impl Manifest {
         }
     }
 
-    /// The moments of the oldest and the newest file of a shard's databases; zero if there is none.
-    pub(crate) fn file_moments(store: &Store, shard: u32, shards: u32) -> Result<[Moment; 2]> {
+    /// The moment of the newest file of a shard's databases; zero if there is none.
+    pub(crate) fn newest_file(store: &Store, shard: u32, shards: u32) -> Result<Moment> {
         let objects = store.list(layout::DATABASES)?;
         let moments = objects.iter().filter_map(|object| {
             let (database, rest) = object.key.split_once('/')?;
             let file = FileName::parse(rest.split_once('/')?.1)?;
             (ringlite_types::shard_of(database, shards) == shard).then_some(file.to)
         });
-        Ok([moments.clone().min(), moments.max()].map(Option::unwrap_or_default))
+        Ok(moments.max().unwrap_or_default())
     }
 
     /// Whether it belongs to this cluster and branch. An unknown branch matches any.

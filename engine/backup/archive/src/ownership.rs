@@ -40,8 +40,7 @@ pub fn assign(location: &Location, key_file: Option<&Path>, cluster: u64) -> Res
     let Some((first, _)) = Manifest::load(&store, 0)? else {
         check_user(&store, "")?;
         // The first writer corrects the number of shards.
-        let [_, newest] = Manifest::file_moments(&store, 0, 1)?;
-        let manifest = Manifest::after(newest, cluster, 1);
+        let manifest = Manifest::after(Manifest::newest_file(&store, 0, 1)?, cluster, 1);
         store.swap(&layout::manifest(0), None, &manifest.encode())?;
         return Ok(false);
     };

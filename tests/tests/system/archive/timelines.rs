@@ -125,15 +125,20 @@ fn an_assignment_also_resumes_a_shard_that_is_idle() {
     site.assert_current(&nodes, "a.db");
 }
 
+/// Only the second shard writes, and it commits one upload while the files are being deleted.
 #[test]
 fn an_emptied_destination_gets_new_full_copies() {
     let site = Site::new();
-    let nodes = site.start("nodes", 1, &[]);
-    write(&nodes, "main.db", &fill(5));
-    for name in ["databases", "shard-0.manifest"] {
-        std::fs::rename(Path::new(&site.url).join(name), site.path(name)).unwrap();
-    }
-    set_flag(&nodes, "b");
+    let nodes = site.start("nodes", 1, &["--shards", "2"]);
+    let remove = |name| std::fs::rename(Path::new(&site.url).join(name), site.path(name)).unwrap();
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "a.db", &fill(5));
+    remove("databases");
+    write(&nodes, "a.db", "UPDATE t SET flag = 'b'");
+    remove("shard-0.manifest");
+    remove("shard-1.manifest");
+    execute(&nodes, "a.db", "UPDATE t SET flag = 'c'");
+    site.assert_current(&nodes, "a.db");
     site.assert_current(&nodes, "main.db");
 }
 

@@ -19,6 +19,7 @@ use ringlite_replica::Status;
 use ringlite_runtime::boot_clock::uptime;
 use ringlite_types::{LogIndex, MemberRole};
 
+use super::audit;
 use super::context::{PIN_TIME_MAX, Progress, ShardBackup};
 use super::destination::Destination;
 use super::maintenance::free_space;
@@ -295,7 +296,7 @@ impl<'a> Claimant<'a> {
             Err(error) => return Err(error),
         };
         self.check_is_free()?;
-        let [oldest, newest] = Manifest::file_moments(store, shard.number, shard.shards)?;
+        let newest = Manifest::newest_file(store, shard.number, shard.shards)?;
         let mut version = None;
         if is_encrypted {
             store.delete(&key)?;
@@ -312,12 +313,11 @@ impl<'a> Claimant<'a> {
             store.describe(&key),
             if is_corrupt { "corrupt" } else { "missing" },
         );
-        // An emptied destination has at most this node's uncommitted uploads, and another writer
-        // would have left newer files.
-        let is_current = |it: &Manifest| {
-            Moment(0) < oldest && oldest <= it.newest && newest <= it.newest.max(attempted)
-        };
-        if let Some(written) = shard.last_written().filter(|it| is_current(it)) {
+        // Another writer would have left newer files.
+        let is_current = |it: &Manifest| Moment(0) < newest && newest <= it.newest.max(attempted);
+        if let Some(written) = shard.last_written().filter(|it| is_current(it))
+            && audit::has_files(shard.context, &written)?
+        {
             error!("{key} is {problem}: writing it again");
             return Ok((Manifest::clone(&written), version));
         }

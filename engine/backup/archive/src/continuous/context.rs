@@ -38,8 +38,8 @@ pub(super) struct Context {
     /// The uptime at the node's start. The age counts from here while no stored state is known.
     pub(super) started: Duration,
     is_cancelled: AtomicBool,
-    /// How often this node has claimed the manifest of any shard.
-    pub(super) claim_count: AtomicU64,
+    /// How often any shard has found its manifest changed or missing.
+    pub(super) conflict_count: AtomicU64,
     /// For each shard that this node is responsible for, how complete its backup is.
     progress: Mutex<BTreeMap<u32, Progress>>,
     errors: Mutex<BTreeMap<(u32, Task), String>>,
@@ -80,7 +80,7 @@ impl Context {
             scratch,
             started,
             is_cancelled: AtomicBool::new(false),
-            claim_count: AtomicU64::new(0),
+            conflict_count: AtomicU64::new(0),
             progress: Mutex::default(),
             errors: Mutex::default(),
         }
@@ -245,7 +245,6 @@ impl<'a> ShardBackup<'a> {
         let mut claimed = lock(&self.claimed);
         *claimed = None;
         *claimed = Some(self.swap(manifest, version)?);
-        self.context.claim_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -288,10 +287,11 @@ impl<'a> ShardBackup<'a> {
     /// Publishes the outcome of a task, and logs when it starts or stops failing.
     pub(super) fn report(&self, task: Task, error: Option<&Error>) {
         // A conflict only means that the manifest has to be read again.
-        let is_passing = matches!(
-            error,
-            Some(Error::Unavailable | Error::Store(StoreError::Conflict { .. }))
-        );
+        let is_conflict = matches!(error, Some(Error::Store(StoreError::Conflict { .. })));
+        if is_conflict {
+            self.context.conflict_count.fetch_add(1, Ordering::Relaxed);
+        }
+        let is_passing = is_conflict || matches!(error, Some(Error::Unavailable));
         if is_passing || self.context.check_running().is_err() {
             return;
         }

@@ -73,8 +73,8 @@ pub(super) struct Writer<'a> {
     attempted: Moment,
     /// Whether the store has failed in the last round. No pages are read until it responds.
     has_store_failed: bool,
-    /// The node's number of claims at the start of the last round.
-    claim_count: u64,
+    /// The node's number of conflicts at the start of the last round.
+    conflict_count: u64,
     /// Whether the node is stopping, so that this round is the last.
     is_last_round: bool,
 }
@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
             spool: None,
             attempted: Moment(0),
             has_store_failed: false,
-            claim_count: 0,
+            conflict_count: 0,
             is_last_round: false,
         }
     }
@@ -159,12 +159,11 @@ impl<'a> Writer<'a> {
 
     /// Returns the uptime up to which the backup is complete, if this node writes it.
     fn round(&mut self) -> Result<Option<Duration>> {
-        // What made another shard claim again may have changed this manifest too, which an idle
+        // What has changed another shard's manifest may have changed this one too, which an idle
         // shard would not notice.
-        let count = self.shard.context.claim_count.load(Ordering::Relaxed);
-        let has_claims =
-            std::mem::replace(&mut self.claim_count, count) != count && !self.is_last_round;
-        let has_doubts = std::mem::take(&mut self.has_store_failed) || has_claims;
+        let count = self.shard.context.conflict_count.load(Ordering::Relaxed);
+        let has_conflict = std::mem::replace(&mut self.conflict_count, count) != count;
+        let has_doubts = std::mem::take(&mut self.has_store_failed) || has_conflict;
         if has_doubts && self.shard.manifest().is_some() {
             self.shard.check_claim()?;
         }

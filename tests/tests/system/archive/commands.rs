@@ -76,7 +76,7 @@ fn all_databases_are_written_to_files() {
 #[test]
 fn a_copy_of_all_databases_skips_one_that_is_dropped_meanwhile() {
     let site = Site::new();
-    let nodes = Nodes::start(PROGRAM, &site.path("nodes"), &[]);
+    let nodes = Nodes::start(PROGRAM, site.directory.path(), &[]);
     let mut client = nodes.leader();
     let rows = "CREATE TABLE t AS SELECT zeroblob(20000000)";
     client.open("a").unwrap();

@@ -96,8 +96,13 @@ async function keepsATableThatIsRebuilt() {
   await toggle("c");
   await executeIn("rebuilt.db", "DROP TABLE d");
   await tab.press("Save");
-  await tab.see(".section-title strong", /c/);
-  assert.deepEqual(await capturedIn("rebuilt.db"), ["a", "c", "d"]);
+  await tab.see("dialog [role=alert]", /^Cannot capture "d"/);
+  await tab.press("Close");
+  assert.deepEqual(await capturedIn("rebuilt.db"), ["a", "d"]);
+  await tab.press("Choose tables");
+  await toggle("d");
+  await tab.press("Save");
+  await tab.see(".section-title strong", "a");
 }
 
 async function showsANewStreamFromItsStart() {
@@ -241,7 +246,7 @@ export default function register() {
   it("shows changes as they commit, and resumes without gaps", showsChanges);
   it("keeps the tables that another client has added", keepsTheTablesOfOthers);
   it("keeps a table that another client has created", keepsATableThatIsNew);
-  it("keeps a table that another client is rebuilding", keepsATableThatIsRebuilt);
+  it("stops capturing a dropped table only on request", keepsATableThatIsRebuilt);
   it("shows a new stream from its start", showsANewStreamFromItsStart);
   it("disconnects in a hidden tab, and resumes without a gap", disconnectsWhileHidden);
   it("rejects a choice that would undo another client's", rejectsConflictingSettings);

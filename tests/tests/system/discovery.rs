@@ -206,7 +206,7 @@ fn the_pods_of_the_manifest_become_a_cluster() {
             .args(["-c", founders])
             .env("NAME", format!("ringlite-{number}"));
         let expect = String::from_utf8(expect.output().unwrap().stdout).unwrap();
-        assert_eq!(expect.is_empty(), number >= 3);
+        assert_eq!(expect.trim().is_empty(), number >= 3);
         arguments.extend(expect.split_whitespace());
         scene.nodes.set_arguments(&arguments);
         scene.nodes.nodes[number].address = address;

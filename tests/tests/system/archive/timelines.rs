@@ -88,8 +88,11 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
     let early = write(&first, "main.db", &fill(1)).to_string();
     let late = write(&first, "main.db", "UPDATE t SET flag = 'b'");
 
-    let unrelated = site.start("unrelated", 1, &["--shards", "2"]);
+    let unrelated = site.start("unrelated", 1, &[]);
     wait_for_error(&unrelated, "belongs to another cluster");
+    let sharded = site.start("sharded", 1, &["--shards", "2"]);
+    let error = wait_for_error(&sharded, "another number of shards");
+    assert!(!error.contains("archive assign"), "{error}");
     site.assert_current(&first, "main.db");
 
     let mut successor = site.succeed("successor", &["--restore-at", &early]);
@@ -140,6 +143,16 @@ fn an_emptied_destination_gets_new_full_copies() {
     execute(&nodes, "a.db", "UPDATE t SET flag = 'c'");
     site.assert_current(&nodes, "a.db");
     site.assert_current(&nodes, "main.db");
+}
+
+#[test]
+fn an_idle_node_that_stops_notices_a_missing_backup() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(1));
+    std::fs::rename(&site.url, site.path("unmounted")).unwrap();
+    assert_eq!(nodes.stop(0), Some(1));
+    assert!(nodes.words(0).contains("is missing"), "{}", nodes.words(0));
 }
 
 #[test]

@@ -166,6 +166,12 @@ impl<'a> Claimant<'a> {
         let (shard, store) = (self.shard, &self.shard.context.store);
         let (mut manifest, version) = self.load(attempted)?;
         let is_first_read = !std::mem::replace(&mut self.has_read_manifest, true);
+        // This comes first, since no assignment could correct it.
+        if manifest.oldest().is_none() {
+            manifest.shards = shard.shards;
+        } else if manifest.shards != shard.shards {
+            return Err(self.conflict("it was written with another number of shards", ""));
+        }
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
         } else if !self.owns(&manifest) {
@@ -174,11 +180,6 @@ impl<'a> Claimant<'a> {
             return Err(self.unmounted("an abandoned backup is in the place of the current one"));
         } else if is_first_read && manifest.oldest().is_some() {
             self.report_age(&manifest);
-        }
-        if manifest.oldest().is_none() {
-            manifest.shards = shard.shards;
-        } else if manifest.shards != shard.shards {
-            return Err(self.conflict("it was written with another number of shards", ""));
         }
         let remember = |manifest: &Manifest, destination: &Destination<'_>| {
             (shard.number == 0).then(|| destination.remember(manifest, status.applied.0));

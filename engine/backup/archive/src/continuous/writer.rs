@@ -159,12 +159,7 @@ impl<'a> Writer<'a> {
 
     /// Returns the uptime up to which the backup is complete, if this node writes it.
     fn round(&mut self) -> Result<Option<Duration>> {
-        // What has changed another shard's manifest may have changed this one too, which an idle
-        // shard would not notice.
-        let count = self.shard.context.conflict_count.load(Ordering::Relaxed);
-        let has_conflict = std::mem::replace(&mut self.conflict_count, count) != count;
-        let has_doubts = std::mem::take(&mut self.has_store_failed) || has_conflict;
-        if has_doubts && self.shard.manifest().is_some() {
+        if self.take_doubts() && self.shard.manifest().is_some() {
             self.shard.check_claim()?;
         }
         // The other nodes may have stopped first, and a claim needs a leader.
@@ -191,6 +186,16 @@ impl<'a> Writer<'a> {
             Err(_) => {}
         }
         backed_up.map(Some)
+    }
+
+    /// Whether the stored manifest has to be checked, which a round without uploads does not do.
+    fn take_doubts(&mut self) -> bool {
+        // What has changed another shard's manifest may have changed this one too.
+        let count = self.shard.context.conflict_count.load(Ordering::Relaxed);
+        let has_conflict = std::mem::replace(&mut self.conflict_count, count) != count;
+        // A successor would check it when it claims it.
+        let leads = self.shard.handle.readers.leadership().is_serving();
+        std::mem::take(&mut self.has_store_failed) || has_conflict || self.is_last_round && leads
     }
 
     fn forget(&mut self) {

@@ -65,6 +65,20 @@ fn a_running_node_rewrites_a_missing_or_corrupt_manifest() {
 }
 
 #[test]
+fn a_file_that_is_lost_with_the_manifest_affects_only_its_database() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "a.db", &fill(1));
+    let first = write(&nodes, "main.db", &fill(1));
+    std::fs::remove_file(site.full_copy("a.db")).unwrap();
+    std::fs::remove_file(Path::new(&site.url).join("shard-0.manifest")).unwrap();
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    let flag = site.value("main.db", Some(first), "SELECT flag FROM t");
+    assert_eq!(flag, "a");
+    site.assert_current(&nodes, "a.db");
+}
+
+#[test]
 fn all_other_databases_are_restored() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 1, &["--shards", "2"]);

@@ -91,8 +91,8 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
     let unrelated = site.start("unrelated", 1, &[]);
     wait_for_error(&unrelated, "belongs to another cluster");
     let sharded = site.start("sharded", 1, &["--shards", "2"]);
-    let error = wait_for_error(&sharded, "another number of shards");
-    assert!(!error.contains("archive assign"), "{error}");
+    wait_for_error(&sharded, "another number of shards");
+    assert!(!sharded.words(0).contains("archive assign"));
     site.assert_current(&first, "main.db");
 
     let mut successor = site.succeed("successor", &["--restore-at", &early]);

@@ -16,12 +16,18 @@ pub(super) fn check(chain: &Chain<'_>, opens_full_copy: bool) -> Result<()> {
     opened.try_for_each(|name| chain.open(*name).map(drop))
 }
 
-/// Whether all current timelines of a manifest pass. In an emptied destination they do not.
-pub(super) fn has_files(context: &Context, manifest: &Manifest) -> Result<bool> {
-    let mut current = (manifest.timelines.iter()).filter(|it| it.end.is_none() && !it.is_damaged);
-    let list = |timeline| Chain::list(&context.store, timeline, &context.scratch);
-    match current.try_for_each(|timeline| check(&list(timeline)?, false)) {
-        Err(Error::Damaged(_)) => Ok(false),
-        checked => checked.map(|()| true),
+/// The manifest with those current timelines marked that lack a file. `None` if all of them do, as
+/// in an emptied destination.
+pub(super) fn salvage(context: &Context, manifest: &Manifest) -> Result<Option<Manifest>> {
+    let (mut salvaged, mut has_intact) = (manifest.clone(), false);
+    let timelines = salvaged.timelines.iter_mut();
+    for timeline in timelines.filter(|it| it.end.is_none() && !it.is_damaged) {
+        let chain = Chain::list(&context.store, timeline, &context.scratch)?;
+        match check(&chain, false) {
+            Ok(()) => has_intact = true,
+            Err(Error::Damaged(_)) => timeline.mark_damaged(),
+            Err(error) => return Err(error),
+        }
     }
+    Ok((has_intact || salvaged == *manifest).then_some(salvaged))
 }

@@ -166,12 +166,8 @@ impl<'a> Claimant<'a> {
         let (shard, store) = (self.shard, &self.shard.context.store);
         let (mut manifest, version) = self.load(attempted)?;
         let is_first_read = !std::mem::replace(&mut self.has_read_manifest, true);
-        // This comes first, since no assignment could correct it.
-        if manifest.oldest().is_none() {
-            manifest.shards = shard.shards;
-        } else if manifest.shards != shard.shards {
-            return Err(self.conflict("it was written with another number of shards", ""));
-        }
+        self.check_shards(&manifest)?;
+        manifest.shards = shard.shards;
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
         } else if !self.owns(&manifest) {
@@ -317,10 +313,10 @@ impl<'a> Claimant<'a> {
         // Another writer would have left newer files.
         let is_current = |it: &Manifest| Moment(0) < newest && newest <= it.newest.max(attempted);
         if let Some(written) = shard.last_written().filter(|it| is_current(it))
-            && audit::has_files(shard.context, &written)?
+            && let Some(salvaged) = audit::salvage(shard.context, &written)?
         {
             error!("{key} is {problem}: writing it again");
-            return Ok((Manifest::clone(&written), version));
+            return Ok((salvaged, version));
         }
         if newest > Moment(0) || (shard.number == 0 && self.destination.is_known()) {
             error!("{key} is {problem}: starting a new backup, which leaves any old files alone");
@@ -331,12 +327,23 @@ impl<'a> Claimant<'a> {
         ))
     }
 
+    /// This precedes the check of the owner, since no assignment could correct it.
+    fn check_shards(&self, manifest: &Manifest) -> Result<()> {
+        if manifest.oldest().is_some() && manifest.shards != self.shard.shards {
+            return Err(self.conflict("it was written with another number of shards", ""));
+        }
+        Ok(())
+    }
+
     /// The first shard decides whether a destination without this shard's manifest is free.
     fn check_is_free(&self) -> Result<()> {
         let first = (self.shard.number > 0).then(|| Manifest::load(&self.shard.context.store, 0));
         match first.transpose()? {
             Some(Some((first, _))) if self.owns(&first) => Ok(()),
-            Some(Some(_)) => Err(self.foreign("it belongs to another cluster")),
+            Some(Some((first, _))) => {
+                self.check_shards(&first)?;
+                Err(self.foreign("it belongs to another cluster"))
+            }
             _ if self.destination.is_replaced() => {
                 Err(self.unmounted("the backup that it had before is missing"))
             }

@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
         // What has changed another shard's manifest may have changed this one too.
         let count = self.shard.context.conflict_count.load(Ordering::Relaxed);
         let has_conflict = std::mem::replace(&mut self.conflict_count, count) != count;
-        // A successor would check it when it claims it.
+        // A node that has stepped down may find its successor's claim, which is no failure.
         let leads = self.shard.handle.readers.leadership().is_serving();
         std::mem::take(&mut self.has_store_failed) || has_conflict || self.is_last_round && leads
     }

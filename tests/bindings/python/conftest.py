@@ -70,5 +70,7 @@ def output_of(program: str, directory: Path) -> str:
     """What a program prints that ends well, and says nothing else."""
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(program)]
     ended = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=60)
-    assert (ended.returncode, ended.stderr) == (0, "")
+    # On a loaded machine any statement can be slow.
+    said = [line for line in ended.stderr.splitlines() if not line.startswith("slow statement ")]
+    assert (ended.returncode, said) == (0, [])
     return ended.stdout

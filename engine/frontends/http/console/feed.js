@@ -59,7 +59,7 @@ export class Feed {
    */
   constructor(database, from) {
     this.#database = database;
-    this.#position = { from: from, cursor: "" };
+    this.#position = { from, cursor: "" };
     const start = segmented("Start of the stream", STARTS, from, (other) => this.#restart(other));
     const controls = html("div", "actions", this.#filter, start, this.#toggle);
     const header = html("header", "", this.#state, this.#counter, controls);

@@ -145,6 +145,19 @@ async function confirmsOnlyForTheShownDatabase() {
   assert.deepEqual(await executeIn(name, "SELECT * FROM t"), [[1]]);
 }
 
+async function keepsTheSelectionAcrossAClick() {
+  await tab.type("textarea", "DELETE FROM items; ANALYZE");
+  await tab.page.$eval("textarea", (field) => field.setSelectionRange(19, 26));
+  await tab.page.keyboard.down("Control");
+  await tab.page.keyboard.press("Enter");
+  await tab.page.keyboard.up("Control");
+  await tab.see("dialog h2", "Run and write?");
+  await tab.page.click("dialog footer button");
+  await tab.see(".output", "Nothing was changed.");
+  await tab.page.keyboard.type("x");
+  assert.equal(await tab.page.$eval("textarea", (field) => field.value), "DELETE FROM items; x");
+}
+
 async function cancelsStatements() {
   await tab.run(`${ENDLESS} SELECT count(*) FROM n`);
   await tab.press("Cancel");
@@ -167,5 +180,6 @@ export default function register() {
   it("shows plans and errors, and recalls statements", explainsAndRecalls);
   it("writes only after a confirmation", confirmsWrites);
   it("writes only to the database that it has shown", confirmsOnlyForTheShownDatabase);
+  it("keeps its selection after a click in the confirmation", keepsTheSelectionAcrossAClick);
   it("cancels by its button, and by Escape outside the text area", cancelsStatements);
 }

@@ -143,6 +143,18 @@ export function table(label, headings, rows, kind = "", keys = []) {
   return html("div", attributes, html("table", kind, head, body));
 }
 
+/** After a click in a dialog, Chromium focuses a text area again, but without its selection. */
+function saveSelection() {
+  const field = document.activeElement;
+  if (!(field instanceof HTMLTextAreaElement)) return () => {};
+  const { selectionStart, selectionEnd } = field;
+  return () => {
+    field.blur();
+    field.focus();
+    field.setSelectionRange(selectionStart, selectionEnd);
+  };
+}
+
 /**
  * Shows a modal dialog, and resolves to whether the user has accepted it.
  * @param {string} title
@@ -163,6 +175,7 @@ export function showDialog(title, content, { accept, dismiss = "Cancel", kind = 
   const footer = html("footer", "", dismissButton, acceptButton);
   const form = html("form", { onsubmit }, heading, ...content, footer);
   const dialog = html("dialog", { "aria-labelledby": "dialog-title" }, form);
+  const restoreSelection = saveSelection();
   document.body.append(dialog);
   dialog.showModal();
   // An accidental Enter must not confirm anything.
@@ -170,6 +183,7 @@ export function showDialog(title, content, { accept, dismiss = "Cancel", kind = 
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
       dialog.remove();
+      restoreSelection();
       resolve(dialog.returnValue === "accepted");
     });
   });
